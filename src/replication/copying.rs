@@ -18,6 +18,9 @@ const SLICE: usize = 128 << 10;
 /// How many keys, or parts of large values, a step visits at most.
 const VISITS: usize = 1024;
 
+/// How many entries are prefetched together: in the order of their hashes, they lie anywhere in memory.
+const PREFETCHED: usize = 32;
+
 /// Begins a copy of a shard for `to`. An earlier one for the same member is dropped. The copy does without large values if
 /// they are to be `left_out`: see [`LeftOut`].
 pub fn begin(shard: &mut Shard, to: Member, left_out: Option<LeftOut>) {
@@ -58,7 +61,7 @@ fn step_by(slice: usize, shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) 
     // `records` may hold what commands have added since the last step. That does not count, so each step makes
     // progress.
     let most = records.len() + slice;
-    for _ in 0..VISITS {
+    for visit in 0..VISITS {
         if records.len() >= most {
             break;
         }
@@ -67,6 +70,9 @@ fn step_by(slice: usize, shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) 
                 copy.parts.pop();
             }
         } else if let Some(at) = copy.at {
+            if visit % PREFETCHED == 0 {
+                shard.prefetch_walk(at, PREFETCHED);
+            }
             copy.at = shard.walk_for_copy(at, 1, |db, key, value, deadline| {
                 if !copy.puts_off(db, key, value) {
                     rebuild::records(db, key, value, deadline, records);

@@ -30,7 +30,8 @@ impl Pace {
 
     /// When the next step of a copy may come, after so much work on it until `now`.
     pub(super) fn next_step(&self, now: Instant, worked: Duration) -> Instant {
-        if self.node.stats.per_second().commands == 0.0 {
+        let lately = self.node.stats.per_second();
+        if lately.commands == 0.0 && lately.served_for_peers == 0.0 {
             return now;
         }
         let next = self.taken.get().max(now) + worked.min(LONGEST) * RESTS;
@@ -56,5 +57,16 @@ mod tests {
         assert_eq!(pace.next_step(now, step), now + step * RESTS * 2, "it rests after another copy's rest");
         let later = now + Duration::from_secs(1);
         assert_eq!(pace.next_step(later, Duration::from_secs(30)), later + LONGEST * RESTS);
+    }
+
+    #[test]
+    fn clients_of_other_nodes_count_too() {
+        let node = Arc::new(testing::node());
+        let pace = Pace::new(Arc::clone(&node));
+        let (now, step) = (Instant::now(), Duration::from_millis(1));
+        node.stats.sample(0, 0);
+        node.stats.served_for_peers.add(1);
+        node.stats.sample(100_000_000, 0);
+        assert_eq!(pace.next_step(now, step), now + step * RESTS);
     }
 }

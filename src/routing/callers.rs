@@ -161,7 +161,10 @@ impl Router {
             Ok(command) => command,
             Err(error) => return self.fail(asker, &error),
         };
-        self.node.stats.served_for_peers.add(1);
+        // Nodes send these for themselves, also when they have no clients.
+        if !matches!(command.run, Run::Node(_)) {
+            self.node.stats.served_for_peers.add(1);
+        }
         let frame::PeerRequest { db, resp, user, silent, waited, .. } = *request;
         if db >= DATABASES {
             return self.fail(asker, &CommandError::DbOutOfRange);

@@ -6,7 +6,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Db, Key, Shard, Store, database::Database};
+use super::{Db, Key, Shard, Store, copy::Position, database::Database};
 
 /// How many keys of one command usually have their memory prefetched together.
 const TOGETHER: usize = 16;
@@ -47,6 +47,14 @@ impl Shard {
     /// Prefetches the memory that look-ups of these keys will read. They must be of this shard.
     pub fn prefetch(&self, db: u8, keys: &[Key<'_>]) {
         STEPS.into_iter().for_each(|step| keys.iter().for_each(|key| self.take_step(step, db, *key)));
+    }
+
+    /// Prefetches the next `count` entries that a walk visits from a position on, as far as they are in one table.
+    pub fn prefetch_walk(&self, from: Position, count: usize) {
+        if let Some(database) = self.database(from.db) {
+            let table = &database.tables[usize::from(from.slot - self.first_slot)];
+            table.iter_from(from.hash).take(count).for_each(|spot| database.heap.prefetch(spot.at));
+        }
     }
 
     #[inline]

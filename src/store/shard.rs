@@ -454,7 +454,7 @@ impl Shard {
 
     /// Whether it has no keys at all.
     pub fn is_empty(&self) -> bool {
-        (0..DATABASES).all(|db| self.len(db) == 0)
+        self.databases.iter().flatten().all(|database| database.tables.iter().all(Ordered::is_empty))
     }
 
     /// Removes all keys of a database, or of all, and returns their tables, which are to be dropped elsewhere.

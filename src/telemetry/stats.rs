@@ -97,12 +97,14 @@ pub struct PerSecond {
     pub bytes_in: f64,
     /// Bytes that were sent to clients.
     pub bytes_out: f64,
+    /// Requests of other nodes' clients.
+    pub served_for_peers: f64,
 }
 
 #[derive(Debug, Default)]
 struct Rates {
-    last: Option<(u64, [u64; 3])>,
-    samples: [[f64; 3]; SAMPLES],
+    last: Option<(u64, [u64; 4])>,
+    samples: [[f64; 4]; SAMPLES],
     next: usize,
 }
 
@@ -110,7 +112,7 @@ impl Stats {
     /// Takes a sample for [`Stats::per_second`]. `now` is `Clock::boot`, and `commands` how many commands there were so
     /// far. Call it some times a second.
     pub fn sample(&self, now: u64, commands: u64) {
-        let counts = [commands, self.bytes_in.get(), self.bytes_out.get()];
+        let counts = [commands, self.bytes_in.get(), self.bytes_out.get(), self.served_for_peers.get()];
         let mut rates = lock(&self.rates);
         let Some((then, before)) = rates.last.replace((now, counts)) else { return };
         let seconds = now.saturating_sub(then) as f64 / 1e9;
@@ -127,7 +129,7 @@ impl Stats {
     pub fn per_second(&self) -> PerSecond {
         let rates = lock(&self.rates);
         let mean = |i: usize| rates.samples.iter().map(|sample| sample[i]).sum::<f64>() / SAMPLES as f64;
-        PerSecond { commands: mean(0), bytes_in: mean(1), bytes_out: mean(2) }
+        PerSecond { commands: mean(0), bytes_in: mean(1), bytes_out: mean(2), served_for_peers: mean(3) }
     }
 }
 
