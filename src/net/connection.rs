@@ -294,7 +294,9 @@ impl Connection {
     }
 
     fn is_over(&self) -> bool {
-        self.broken.get()
+        // The end of a time slice drops no commands, even if the client has gone without its replies.
+        let only_rests = || self.session.borrow().rests() && self.may_run_kept();
+        (self.broken.get() && !only_rests())
             || self.shared.is_killed()
             || self.is_served(&self.session.borrow(), &self.unsent.borrow())
     }

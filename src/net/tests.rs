@@ -285,6 +285,20 @@ fn a_long_pipeline_of_slow_commands_does_not_keep_others_waiting() {
     });
 }
 
+#[test]
+fn a_pipeline_that_was_read_runs_to_its_end_after_its_client_has_gone() {
+    with_loop(async |this, clock| {
+        let (mut client, stream) = connected().await;
+        this.greet(PortKind::Client, Socket::Tcp(stream, client.local_addr().unwrap()));
+        // Every command takes a whole time slice, as it seems.
+        clock.1.store(2_000_000, Ordering::Relaxed);
+        client.write_all(&command(&["INCR", "n"]).repeat(100)).await.unwrap();
+        drop(client);
+        until(|| this.clients.borrow().is_empty()).await;
+        assert_eq!(answers_to_the_last(&this, &command(&["INCR", "n"])).await, ":101\r\n");
+    });
+}
+
 /// How often the clock is read while all tasks of a loop may run a thousand times: hardly ever if they rest.
 async fn reads_at_rest(clock: &Reads) -> u64 {
     let_all_run(10).await;

@@ -9,6 +9,7 @@ mod queue;
 mod short;
 #[cfg(test)]
 mod tests;
+mod time_slice;
 mod transaction;
 mod writes;
 
@@ -16,11 +17,11 @@ use bytes::Bytes;
 use ringfort_protocol::{Args, Limits, Parsed, Parser, Resp, Span, reply};
 use smallvec::smallvec;
 
-use self::transaction::Transactions;
 pub use self::{
     output::{Output, Spare},
     writes::Writes,
 };
+use self::{time_slice::TimeSlice, transaction::Transactions};
 use crate::{
     acl::{Context, UserId},
     clients::{Client, Pause, PortKind, Replies, browsers::is_http},
@@ -41,11 +42,8 @@ pub const HOLES_LIMIT: usize = 4096;
 /// Bytes that a connection may be owed before its next request is read.
 pub const OUTPUT_LIMIT: usize = 64 << 20;
 
-/// How long the commands of one connection run before other connections have their turn, in nanoseconds. Where the coarse
-/// clock measures commands, they run until its next tick.
-const TURN_LIMIT: u64 = 1_000_000;
-
-/// A connection with more input than this, in bytes, has no such limit: to move the rest would take longer than to run it.
+/// A connection with more input than this, in bytes, runs beyond its [`TimeSlice`]: to move the rest would take longer than
+/// to run it.
 const REST_LIMIT: usize = 256 << 10;
 
 /// How many arguments a loop keeps room for between commands.
@@ -144,8 +142,11 @@ impl Session {
     /// many bytes were used; the rest must be given again with more behind it.
     pub fn receive(&mut self, input: &[u8], router: &mut Router) -> usize {
         let mut used = 0;
-        (self.wanted, self.rests) = (0, false);
-        self.output.begin_batch();
+        self.wanted = 0;
+        // After a rest, it goes on with commands that came together.
+        if !std::mem::take(&mut self.rests) {
+            self.output.begin_batch();
+        }
         let users = &router.node.users;
         if self.client.users_version != users.version() && !self.client.renew_user(users) {
             self.client.closing = true;
@@ -154,12 +155,12 @@ impl Session {
         self.empty_mailbox();
         router.client = self.client.shared.id;
         let mut batch = std::mem::take(&mut router.batch);
-        let began = router.stopwatch.reached();
+        let mut slice = TimeSlice::begin(router);
         // Whether commands may take the short path; to be found out again after each that did not.
         let mut may_be_short = None;
         while used < input.len() && self.may_go_on() {
             let rest = &input[used..];
-            if router.stopwatch.reached().saturating_sub(began) > TURN_LIMIT && rest.len() <= REST_LIMIT {
+            if slice.is_over(router) && rest.len() <= REST_LIMIT {
                 self.rests = true;
                 break;
             }

@@ -1,14 +1,23 @@
 //! Commands that come together, and those that take the short path, against the same commands one by one on the general
 //! path: that is how inline commands go.
 
-use std::{sync::Barrier, thread};
+use std::{
+    sync::{
+        Barrier,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+};
 
 use proptest::{collection::vec, prelude::*, sample::select};
 use ringfort_cluster::ShardId;
 use ringfort_protocol::encode_command;
 
 use super::*;
-use crate::store::{Key, Role};
+use crate::{
+    env::Clock,
+    store::{Key, Role},
+};
 
 /// A command as clients send it.
 fn encoded(command: &str) -> Vec<u8> {
@@ -85,7 +94,7 @@ impl World {
         let shown = watcher.as_mut().map(Bench::watch);
         let completions = bench.router.completions.iter();
         let served = completions.map(|done| format!("{} {}", done.conn, done.reply.escape_ascii()));
-        let writes = bench.session.writes.all().clone();
+        let writes = bench.session.writes.all().to_vec();
         format!(
             "{:#?}",
             (
@@ -294,4 +303,30 @@ fn who_waits_for_a_key_is_served_between_two_commands_of_a_pipeline() {
     let served: Vec<_> =
         world.bench.router.completions.iter().map(|done| (done.conn, &done.reply[..])).collect();
     assert_eq!(served, [(1, &b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"[..])]);
+}
+
+#[test]
+fn a_long_pipeline_of_quick_commands_rests_before_the_coarse_clock_ticks() {
+    /// The exact clock goes on by 100 us whenever it is read. The coarse one stands still.
+    struct BetweenTicks(AtomicU64);
+
+    impl Clock for BetweenTicks {
+        fn boot(&self) -> u64 {
+            self.0.fetch_add(100_000, Ordering::Relaxed)
+        }
+
+        fn coarse(&self) -> u64 {
+            0
+        }
+
+        fn wall_ms(&self) -> u64 {
+            1_700_000_000_000
+        }
+    }
+
+    let node = Arc::new(Node { clock: Arc::new(BetweenTicks(0.into())), ..testing::node() });
+    let mut bench = Bench::new(&node);
+    assert_eq!(bench.pipe(&["SET k v"; 32]), (0, "+OK ".repeat(32)));
+    assert_eq!(bench.pipe(&["SET k v"; 1_000]).1, "+OK ".repeat(64));
+    assert!(bench.session.rests());
 }
