@@ -175,12 +175,25 @@ fn an_empty_node_takes_little_memory() {
 
 #[test]
 fn idle_connections_take_little_memory() {
+    check_idle_connections_after(send_pipeline);
+}
+
+#[test]
+fn idle_connections_that_have_written_to_all_shards_take_little_memory() {
+    let mut command = vec!["MSET".to_owned()];
+    command.extend((0..1_500).flat_map(|i| [format!("k{i}"), "v".to_owned()]));
+    check_idle_connections_after(|connection| {
+        assert_eq!(connection.call(&command).expect("a reply"), Reply::Simple(b"OK".to_vec()));
+    });
+}
+
+fn check_idle_connections_after(work: impl Fn(&mut Connection)) {
     let server = start_small();
     let connect = || server.connect(Protocol::Resp2).expect("the node answers");
-    send_pipeline(&mut connect());
+    work(&mut connect());
     let before = server.private_bytes();
     let mut idle: Vec<Connection> = (0..IDLE_CLIENTS).map(|_| connect()).collect();
-    idle.iter_mut().for_each(send_pipeline);
+    idle.iter_mut().for_each(work);
     let mut each = 0;
     let settled = wait_until("idle connections take little memory", || {
         each = server.private_bytes().saturating_sub(before) / IDLE_CLIENTS;

@@ -1,6 +1,14 @@
-//! The declaration of WAIT, and of the internal command by which nodes ask each other. The router runs them.
+//! The declaration of WAIT, and of the internal commands by which nodes ask each other what replicas have. The router runs
+//! those that block.
 
-use super::{Acl, Command, Flags, Group, Run};
+use ringfort_cluster::{Epoch, Offset, ShardId, Topology, codec};
+use ringfort_protocol::Args;
+
+use super::{Acl, Command, CommandError, Flags, Group, Reply, Run};
+use crate::{node::Node, store::Role};
+
+/// How far a write reached in the log of a shard.
+pub(crate) type WritePosition = (ShardId, Epoch, Offset);
 
 pub(super) const COMMANDS: &[Command] = &[WAIT];
 
@@ -25,3 +33,39 @@ pub(crate) static UNTIL_REPLICATED: Command = Command {
     run: Run::Replicated,
     ..Command::BASE
 };
+
+/// `wait.confirmed positions`: replies at once with those of the positions that all replicas have.
+pub(crate) static CONFIRMED: Command = Command {
+    name: "wait.confirmed",
+    arity: 2,
+    flags: Flags::REPEATABLE,
+    run: Run::Node(confirmed),
+    ..Command::BASE
+};
+
+fn confirmed(node: &Node, args: Args<'_>, out: &mut Reply) {
+    let Ok(mut positions) = codec::decode::<Vec<WritePosition>>(args.at(1)) else {
+        return out.error(&CommandError::other("ERR a peer asks for log positions that cannot be read"));
+    };
+    let topology = node.topology.load();
+    positions.retain(|position| is_confirmed(node, &topology, *position));
+    out.bulk(&codec::encode(&positions));
+}
+
+/// Whether this node serves the shard, and all replicas have the write. A dead replica does not have it, and may still
+/// be promoted. A locked shard confirms nothing.
+fn is_confirmed(node: &Node, topology: &Topology, position @ (id, epoch, offset): WritePosition) -> bool {
+    let Some(agreed) = topology.shards.get(usize::from(id.0)) else { return false };
+    let Some(shard) = node.store.try_lock(id) else { return false };
+    let core = &shard.core;
+    let serves = core.role == Role::Primary && core.epoch == agreed.epoch && epoch <= core.epoch;
+    let mut replicas = agreed.replicas.iter().map(|replica| topology.alive(replica));
+    let has_it = |member| core.acked.iter().any(|acked| Some(acked.0) == member && acked.1 >= offset);
+    serves && !is_lost(topology, position) && replicas.all(has_it)
+}
+
+/// Whether a write lies beyond the point where the next epoch of its shard began.
+pub(crate) fn is_lost(topology: &Topology, (id, epoch, offset): WritePosition) -> bool {
+    let next = topology.shard(id).began.iter().find(|began| began.0 > epoch);
+    next.is_some_and(|next| offset > next.1)
+}

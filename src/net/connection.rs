@@ -184,6 +184,11 @@ impl Connection {
         }
     }
 
+    /// Gives back memory that an idle connection does not need.
+    pub(super) fn sweep(&self, router: &mut Router) {
+        self.session.borrow_mut().writes.sweep(router);
+    }
+
     /// The node stops: the connection ends when its client has the replies to all that was run or sent on for it.
     pub(super) fn wind_down(&self) {
         self.session.borrow_mut().client.closing = true;

@@ -10,6 +10,7 @@ mod configure;
 mod connection;
 pub mod handshakes;
 mod held;
+mod idle;
 mod link;
 pub mod listen;
 pub mod loading;
@@ -86,9 +87,6 @@ const PAUSE_TICK: Duration = Duration::from_millis(2);
 /// How long a client waits for the reply to SUBSCRIBE until its connection is closed, because another node does not hear
 /// of it.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(5);
-
-/// How often a loop looks for silent clients.
-const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// How long a loop that is to end waits for replies that its clients are owed, and for peers to close their links.
 pub const WIND_DOWN_LIMIT: Duration = Duration::from_millis(500);
@@ -217,7 +215,7 @@ impl EventLoop {
         tasks::local("served", Rc::clone(&this).pass_served_on(start.parking, start.index));
         tasks::local("deadlines", Rc::clone(&this).end_overdue_waits());
         tasks::local("pauses", Rc::clone(&this).end_pauses());
-        tasks::local("idle", Rc::clone(&this).close_idle());
+        tasks::local("idle", Rc::clone(&this).sweep_clients());
         tasks::local("peers", Rc::clone(&this).accept_peers(peers));
         this.end(phase, start.retired).await;
         Ok(())
@@ -478,22 +476,6 @@ impl EventLoop {
             let paused = std::mem::take(&mut self.router.borrow_mut().paused);
             let clients = self.clients.borrow();
             paused.iter().filter_map(|key| clients.get(key)).for_each(|connection| connection.end_pause());
-        }
-    }
-
-    /// Closes connections whose clients have been silent for longer than the setting `timeout`, or do not read messages.
-    async fn close_idle(self: Rc<Self>) {
-        loop {
-            tokio::time::sleep(IDLE_TICK).await;
-            let (settings, now) = (self.node.config.load(), self.node.clock.boot());
-            let (timeout, bound) =
-                (u64::from(settings.timeout) * 1_000_000_000, settings.output_limits.messages());
-            for client in self.clients.borrow().values() {
-                client.close_if_behind(bound, now);
-                if timeout > 0 {
-                    client.close_if_idle(now, timeout);
-                }
-            }
         }
     }
 

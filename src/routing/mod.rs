@@ -52,6 +52,7 @@ mod unrouted;
 mod upkeep;
 mod users;
 mod walk;
+mod watermarks;
 pub mod workers;
 
 use std::{
@@ -64,7 +65,9 @@ use ringfort_protocol::{Args, OwnedArgs, Resp, Span};
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
-use self::{attempt::Attempt, order::Order, pending::Table, routes::Route, scripts::Scripts};
+use self::{
+    attempt::Attempt, order::Order, pending::Table, routes::Route, scripts::Scripts, watermarks::Watermarks,
+};
 pub use self::{
     batch::{Batch, Seen},
     blocking::Parking,
@@ -76,6 +79,7 @@ pub use self::{
     routes::Place,
     turn::Counted,
     walk::is_walk,
+    watermarks::WatermarkSet,
 };
 use crate::{
     acl::UserId,
@@ -354,6 +358,7 @@ pub struct Router {
     undecided: Vec<(TransactionId, Arc<[ShardId]>)>,
     /// Where commands run on copies; made when one first does.
     scratch: Option<Box<Scratch>>,
+    watermarks: Watermarks,
     dice: Dice,
 }
 
@@ -424,6 +429,7 @@ impl Router {
             applied: BTreeMap::new(),
             undecided: Vec::new(),
             scratch: None,
+            watermarks: Watermarks::default(),
             dice: Dice::new(seed),
         };
         router.lay_routes();

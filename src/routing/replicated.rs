@@ -21,7 +21,10 @@ use super::{
 use crate::{
     acl::UserId,
     clients::PortKind,
-    commands::{self, CommandError, Gather, Reply, wait::UNTIL_REPLICATED},
+    commands::{
+        self, CommandError, Gather, Reply,
+        wait::{UNTIL_REPLICATED, WritePosition, is_lost},
+    },
     store::Role,
 };
 
@@ -70,7 +73,7 @@ impl WaitFor {
 
 impl Router {
     /// Waits until replicas have what was written so far.
-    pub fn wait(&mut self, asker: Asker, what: WaitFor, written: &LogPositions) {
+    pub fn wait(&mut self, asker: Asker, what: WaitFor, written: &[WritePosition]) {
         if written.is_empty() {
             let count = self.topology.shards.iter().map(|shard| shard.in_sync.len().saturating_sub(1)).min();
             return self.complete(asker, count_reply(count.unwrap_or(0) as u64), LogPositions::new());
@@ -193,16 +196,15 @@ impl Router {
     }
 
     /// How many replicas have a shard's log up to a write; `None` if the write is lost.
-    fn acknowledged(&self, (id, epoch, offset): (ShardId, Epoch, Offset)) -> Option<u64> {
-        let began = &self.topology.shard(id).began;
-        let next = began.iter().find(|began| began.0 > epoch);
-        let shard = self.node.store.lock(id);
-        let core = &shard.core;
-        if next.is_some_and(|next| offset > next.1) {
+    fn acknowledged(&self, position @ (id, epoch, offset): WritePosition) -> Option<u64> {
+        if is_lost(&self.topology, position) {
             return None;
         }
+        let has_ended = self.topology.shard(id).began.iter().any(|began| began.0 > epoch);
+        let shard = self.node.store.lock(id);
+        let core = &shard.core;
         // The shard may have its new role before this loop has the topology that says so.
-        let is_known = core.epoch == epoch || next.is_some();
+        let is_known = core.epoch == epoch || has_ended;
         if !is_known || !matches!(core.role, Role::Primary | Role::Sealed) {
             return Some(0);
         }
@@ -230,7 +232,7 @@ pub(super) fn shards(args: Args<'_>, shards: u16) -> Vec<ShardId> {
     goals.iter().map(|goal| goal.0).collect()
 }
 
-fn asked(replicas: u64, goals: &LogPositions) -> OwnedArgs {
+fn asked(replicas: u64, goals: &[WritePosition]) -> OwnedArgs {
     let mut words = vec![UNTIL_REPLICATED.name.to_owned(), replicas.to_string()];
     for (shard, epoch, offset) in goals {
         words.extend([shard.to_string(), epoch.to_string(), offset.to_string()]);

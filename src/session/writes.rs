@@ -1,8 +1,11 @@
 //! What a connection has written: what WAIT waits for.
 
-use ringfort_cluster::{Epoch, Offset, ShardId};
+use ringfort_cluster::{Offset, ShardId};
 
-use crate::routing::LogPositions;
+use crate::{
+    commands::wait::WritePosition,
+    routing::{LogPositions, Router, WatermarkSet},
+};
 
 /// Epochs of one shard of which a connection remembers how far it wrote, until it asks by WAIT.
 const EPOCHS_LIMIT: usize = 4;
@@ -10,14 +13,26 @@ const EPOCHS_LIMIT: usize = 4;
 /// Writes that are remembered as they come, before they are sorted in.
 const RECENT_LIMIT: usize = 128;
 
+/// So few positions take too little memory to replace them by watermarks.
+const FEW: usize = 4;
+
+/// Positions are offered for watermarks in the first [`TRIES`] of every [`PERIOD`] sweeps after the last write. If some are
+/// left then, a replica lags, or a failover has lost their writes.
+const TRIES: u8 = 8;
+const PERIOD: u8 = 64;
+
 /// How far the writes of a connection reached in the logs of their shards, in each epoch.
 #[derive(Debug, Default)]
 pub struct Writes {
     /// In order of shards and epochs.
-    sorted: LogPositions,
+    sorted: Vec<WritePosition>,
     /// Newer writes. Sorting each one in at once would cost more than the rest of a write: with a thousand connections,
     /// none of it is in the processor's cache.
-    recent: Vec<(ShardId, Epoch, Offset)>,
+    recent: Vec<WritePosition>,
+    /// Older writes, which all replicas had.
+    watermarks: Option<Box<WatermarkSet>>,
+    /// Sweeps since the last write or WAIT, modulo [`PERIOD`].
+    sweeps: u8,
 }
 
 impl Writes {
@@ -37,14 +52,44 @@ impl Writes {
     }
 
     /// All that is remembered, in order of shards and epochs.
-    pub fn all(&mut self) -> &LogPositions {
-        self.sort_in();
+    pub fn all(&mut self) -> &[WritePosition] {
+        self.sweeps = 0;
+        self.expand();
         &self.sorted
+    }
+
+    /// Gives memory back if the connection has stopped writing. Call it about once a second, and
+    /// [`Router::raise_watermarks`] after all connections.
+    pub fn sweep(&mut self, router: &mut Router) {
+        // Each sweep leaves `recent` without memory, so writes need no flag of their own.
+        let has_written = self.recent.capacity() > 0;
+        if has_written {
+            self.sort_in();
+            (self.recent, self.sweeps) = (Vec::new(), 0);
+            return;
+        }
+        if self.sorted.len() > FEW && self.sweeps < TRIES {
+            self.expand();
+            self.watermarks = Some(Box::new(router.replace_by_watermarks(&mut self.sorted)));
+            self.recent = Vec::new();
+            self.sorted.shrink_to_fit();
+        }
+        self.sweeps = (self.sweeps + 1) % PERIOD;
+    }
+
+    /// Brings all that is remembered into `sorted`.
+    fn expand(&mut self) {
+        if let Some(watermarks) = self.watermarks.take() {
+            let mut positions = watermarks.positions();
+            positions.sort_unstable();
+            self.note(&positions);
+        }
+        self.sort_in();
     }
 
     /// Forgets what was written in epochs before the newest of each shard: the reply to WAIT says what became of it.
     pub fn forget_older_epochs(&mut self) {
-        self.sort_in();
+        self.expand();
         let newest = self.sorted.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last).copied().collect();
         self.sorted = newest;
     }
@@ -52,7 +97,7 @@ impl Writes {
     fn sort_in(&mut self) {
         let mut recent = std::mem::take(&mut self.recent);
         for (shard, epoch, offset) in recent.drain(..) {
-            let is_it = |known: &(ShardId, Epoch, Offset)| (known.0, known.1) == (shard, epoch);
+            let is_it = |known: &WritePosition| (known.0, known.1) == (shard, epoch);
             // Once a client has written to all shards, each of them lies at the index that is its number.
             let number = usize::from(shard.0);
             let place = if self.sorted.get(number).is_some_and(is_it) {
@@ -85,6 +130,8 @@ impl Writes {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_cluster::Epoch;
+
     use super::*;
 
     fn position(shard: u16, epoch: u64, offset: u64) -> (ShardId, Epoch, Offset) {
@@ -101,9 +148,9 @@ mod tests {
         for (shard, epoch, offset) in [(1, 2, 90), (1, 1, 100), (1, 2, 80), (0, 1, 7)] {
             write(&mut writes, shard, epoch, offset);
         }
-        assert_eq!(writes.all().as_slice(), [position(0, 1, 7), position(1, 1, 100), position(1, 2, 90)]);
+        assert_eq!(writes.all(), [position(0, 1, 7), position(1, 1, 100), position(1, 2, 90)]);
         writes.forget_older_epochs();
-        assert_eq!(writes.all().as_slice(), [position(0, 1, 7), position(1, 2, 90)]);
+        assert_eq!(writes.all(), [position(0, 1, 7), position(1, 2, 90)]);
         for epoch in 3..=6 {
             write(&mut writes, 1, epoch, 200);
         }
@@ -121,7 +168,7 @@ mod tests {
         let last = 10 * RECENT_LIMIT as u64;
         let mut newest = [last - 2, last - 1, last].map(|offset| position((offset % 3) as u16, 1, offset));
         newest.sort_unstable();
-        assert_eq!(writes.all().as_slice(), newest);
+        assert_eq!(writes.all(), newest);
         // One shard alone takes one place.
         write(&mut writes, 1, 1, last + 1);
         write(&mut writes, 1, 1, last + 2);

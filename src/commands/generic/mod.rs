@@ -69,7 +69,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 29] = [
+pub(super) static INTERNAL: [&Command; 30] = [
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,
@@ -89,6 +89,7 @@ pub(super) static INTERNAL: [&Command; 29] = [
     &super::transactions::shard::SERVED,
     &super::transactions::shard::IN_THE_WAY,
     &super::wait::UNTIL_REPLICATED,
+    &super::wait::CONFIRMED,
     &super::scripting::KILL,
     &super::info::KEYSPACE,
     &super::pubsub::NEWS,

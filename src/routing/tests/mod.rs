@@ -7,6 +7,7 @@ mod streams;
 mod transactions;
 mod values;
 mod waiting;
+mod watermarks;
 
 use std::{
     collections::BTreeMap,
