@@ -118,10 +118,8 @@ impl EventLoop {
             self.node.store.admission.note(self.node.clock.wall_ms());
             self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, settings.maxmemory));
             self.node.memory.watch(&self.node.store, &settings);
-            self.node
-                .store
-                .admission
-                .set_short(self.node.memory.is_short(&self.node.store, settings.maxmemory));
+            let is_short = self.node.memory.is_short(&self.node.store, settings.maxmemory);
+            self.node.store.set_short(is_short, settings.policy);
         }
     }
 }

@@ -155,6 +155,8 @@ impl Router {
         if needs_memory && self.is_out_of_memory() {
             return refuse(&NO_MEMORY, out);
         }
+        // There may be scripts among the commands.
+        self.make_room();
         self.run_in_place(request, transaction, keys, id, out)
     }
 

@@ -108,6 +108,9 @@ impl Router {
             out.error(&CommandError::OutOfMemory);
             return Executed::Done(LogPositions::new());
         }
+        if matches!(request.command.run, Run::Script(_) | Run::InShard(_)) {
+            self.make_room();
+        }
         if request.command.looks_at_all
             && !request.replica
             && self.takes_long(request.args, request.command, request.db, keys)

@@ -16,6 +16,7 @@ mod attempt;
 mod batch;
 mod blocking;
 mod callers;
+mod ceiling;
 mod changes;
 mod clients;
 mod combine;
@@ -66,7 +67,8 @@ use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
 use self::{
-    attempt::Attempt, order::Order, pending::Table, routes::Route, scripts::Scripts, watermarks::Watermarks,
+    attempt::Attempt, ceiling::Ceiling, order::Order, pending::Table, routes::Route, scripts::Scripts,
+    watermarks::Watermarks,
 };
 pub use self::{
     batch::{Batch, Seen},
@@ -300,6 +302,7 @@ pub struct Router {
     /// Whether more memory is in use than may be, and the loop is to go on giving up keys.
     pub over_limit: bool,
     evictor: Evictor,
+    ceiling: Ceiling,
     /// Keys that commands of this turn may still give up, beyond those that each may.
     evictions_left: usize,
     topology: Arc<Topology>,
@@ -402,6 +405,7 @@ impl Router {
             tracked: Vec::new(),
             over_limit: false,
             evictor: Evictor::default(),
+            ceiling: Ceiling::default(),
             evictions_left: upkeep::EVICTIONS_IN_TURN,
             pending: Table::default(),
             order: Order::default(),

@@ -14,7 +14,7 @@ use crate::{
     telemetry::latency::Event,
 };
 
-/// Keys that may be given up, or looked for in vain, in one step: for a command, or by the loop in between.
+/// Keys that may be given up, or looked for in vain, in a usual step: for a command, or by the loop in between.
 const EVICTIONS: usize = 32;
 
 /// Every command may give up so many keys, which is more than it adds as a rule.
@@ -23,6 +23,13 @@ const EVICTIONS_FOR_EACH: usize = 2;
 /// If that is not enough, all commands of one turn together may give up so many more. With no such limit, a long pipeline
 /// would keep other clients waiting.
 pub(super) const EVICTIONS_IN_TURN: usize = 256;
+
+/// Keys that one step evicts at most while memory is above its [ceiling](super::ceiling): some MiB of small
+/// ones. The bounds above do not hold then.
+const EVICTIONS_LIMIT: usize = 64 << 10;
+
+/// A step ends after so many attempts in a row have found no key.
+const MISSES: usize = 32;
 
 /// Entries that one step of expiry looks at.
 const EXPIRY_BUDGET: usize = 512;
@@ -39,10 +46,20 @@ impl Router {
         self.settings.policy == Policy::NoEviction || self.evict_down(most) == Some(Eviction::Nothing)
     }
 
+    /// Evicts down to the ceiling, before a request that finds out only under its locks whether it needs memory. Others would
+    /// wait for a long step there, and the keys of the locked shards could not go.
+    pub(super) fn make_room(&mut self) {
+        let evicts = self.settings.policy != Policy::NoEviction;
+        if evicts && self.is_over_limit() && self.node.lease.holds(self.now.boot) {
+            self.evict_down(0);
+        }
+    }
+
     /// Gives up some keys if memory is over its limit. Returns whether there is more to do.
     pub fn evict_some(&mut self) -> bool {
         self.over_limit = false;
         if !self.node.lease.holds(self.now.boot) || !self.is_over_limit() {
+            self.ceiling.note(&self.node, self.settings.maxmemory);
             return false;
         }
         let last = self.evict_down(EVICTIONS);
@@ -52,13 +69,19 @@ impl Router {
 
     fn is_over_limit(&self) -> bool {
         let limit = self.settings.maxmemory;
-        limit > 0 && self.node.memory.used(&self.node.store) > limit
+        limit > 0 && self.used_memory() > limit
     }
 
-    /// Gives up keys until memory is within its limit, or `most` of them. Returns what came of the last attempt if the
-    /// limit is still passed.
+    fn used_memory(&self) -> u64 {
+        self.node.memory.used(&self.node.store)
+    }
+
+    /// Gives up keys until memory is within its limit, or the step ends: after `most` attempts, unless the ceiling is
+    /// passed. Returns what came of the last attempt if the limit is still passed.
     fn evict_down(&mut self, most: usize) -> Option<Eviction> {
-        self.watched(Event::EvictionCycle, |router| router.evict_step(most))
+        let last = self.watched(Event::EvictionCycle, |router| router.evict_step(most));
+        self.ceiling.note(&self.node, self.settings.maxmemory);
+        last
     }
 
     fn evict_step(&mut self, most: usize) -> Option<Eviction> {
@@ -73,8 +96,12 @@ impl Router {
         };
         let samples = self.settings.maxmemory_samples as usize;
         let rules = Rules { policy: self.settings.policy, samples, access };
-        let mut last = Eviction::Missed;
-        for number in 0..most {
+        let (limit, mut used) = (self.settings.maxmemory, self.used_memory());
+        let (mut last, mut missed_in_a_row) = (Eviction::Missed, 0);
+        for number in 0..EVICTIONS_LIMIT {
+            if (number >= most && !self.ceiling.is_passed(&node, limit)) || missed_in_a_row == MISSES {
+                break;
+            }
             if number >= EVICTIONS_FOR_EACH {
                 self.evictions_left = self.evictions_left.saturating_sub(1);
             }
@@ -91,11 +118,16 @@ impl Router {
                     });
                     self.tell_changes(None, &changes);
                     self.ready.extend(changed.into_iter().flatten().map(|key| Ready { shard, key }));
+                    missed_in_a_row = 0;
+                    if self.ceiling.count_eviction(limit, used.saturating_sub(self.used_memory())) {
+                        node.memory.refresh(&node.store);
+                    }
                 }
-                Eviction::Missed => {}
+                Eviction::Missed => missed_in_a_row += 1,
                 Eviction::Nothing => return Some(last),
             }
-            if !self.is_over_limit() {
+            used = self.used_memory();
+            if used <= limit {
                 return None;
             }
         }

@@ -135,7 +135,7 @@ impl Candidate {
 }
 
 impl Evictor {
-    /// Evicts one key. This thread may hold no shard's lock.
+    /// Evicts one key. Shards that are locked, by this thread or another one, are passed over.
     pub fn evict(&mut self, store: &Store, rules: &Rules, dice: &mut Dice) -> Eviction {
         if self.policy != rules.policy {
             *self = Self { policy: rules.policy, ..Self::default() };
@@ -145,7 +145,7 @@ impl Evictor {
         }
         while let Some(best) = self.chosen.pop() {
             let Some(mut shard) = store.try_lock(best.shard) else { continue };
-            if shard.evict(&best, rules.policy) {
+            if !store.would_drop_unsent(&shard) && shard.evict(&best, rules.policy) {
                 let logged = shard.core.log.is_kept();
                 if logged {
                     store.grown.add(best.shard);

@@ -91,6 +91,11 @@ impl Log {
         self.taken
     }
 
+    /// Bytes of the newest record, or of its group.
+    pub fn newest_len(&self) -> usize {
+        (self.end - self.newest) as usize
+    }
+
     /// Changes how many bytes it may take, if it keeps any.
     pub fn limit(&mut self, bytes: usize) {
         if self.limit > 0 {

@@ -11,12 +11,12 @@
 use std::{
     cell::Cell,
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 
 use crate::runtime::lock::lock;
 
@@ -118,15 +118,20 @@ impl Admission {
         self.time.fetch_add(added * (TURN << FRACTION) / (keys as u64 + 16), Relaxed);
     }
 
-    /// Remembers an evicted key. `keys` is how many there are.
-    pub(super) fn give_up(&self, hash: u32, keys: usize) {
+    /// The ghost, which begins anew if its size does not suit so many keys.
+    pub(super) fn ghost_for(&self, keys: usize) -> Guard<Arc<Vec<AtomicU64>>> {
         let wanted = keys / 4 + 1;
         let mut ghost = self.ghost.load();
         if wanted > ghost.len() * 2 || wanted < ghost.len() / 4 {
             self.ghost.store((0..wanted).map(|_| AtomicU64::new(0)).collect::<Vec<_>>().into());
             ghost = self.ghost.load();
         }
-        if let Some(bucket) = bucket(&ghost, hash) {
+        ghost
+    }
+
+    /// Remembers an evicted key. `keys` is how many there are.
+    pub(super) fn give_up(&self, hash: u32, keys: usize) {
+        if let Some(bucket) = bucket(&self.ghost_for(keys), hash) {
             // A bucket holds four prints of 16 bits, and the oldest falls out. If two threads lose one here, that does
             // no harm.
             bucket.store(bucket.load(Relaxed) << 16 | u64::from(print(hash)), Relaxed);
