@@ -23,7 +23,9 @@ SCRAPES = 20
 # Keys that are written, removed or given up; members of the set that is deleted.
 MANY = 1_000_000
 PIPELINE = 5_000
-PERCENTILES = ("p50", "p99", "p99.9", "longest")
+# Writing so many keys takes no longer than this.
+WRITE_SECONDS = 20
+PERCENTILES = ("p50", "p99", "p99.9", "longest", "p99 since sent", "p99.9 since sent")
 MOVE_SECONDS = 300
 
 
@@ -51,6 +53,18 @@ class Waits:
 
 
 @dataclasses.dataclass(frozen=True)
+class Event:
+    """What happens beside the load."""
+
+    act: Callable[["Bench"], None]
+    # What has to be done before the load begins.
+    prepare: Callable[["Bench"], None] | None = None
+    seconds: int = SECONDS
+    # Whether keys that the load reads may be gone.
+    removes_keys: bool = False
+
+
+@dataclasses.dataclass(frozen=True)
 class Bench:
     """A cluster, and load at its first node."""
 
@@ -64,24 +78,32 @@ class Bench:
         first: Node = self.cluster.nodes[0]
         return first
 
-    def while_it(self, act: Callable[["Bench"], object], seconds: int = SECONDS) -> list[float]:
-        """Milliseconds that GET took while `act` was done."""
-        numbers = map(str, (self.node.address[1], CLIENTS, RATE, seconds, self.keys, SIZE))
-        with subprocess.Popen([self.paced, "--gentle", *numbers], stdout=subprocess.PIPE, text=True) as load:
+    def while_it(self, event: Event) -> list[float]:
+        """Milliseconds that GET took during an event."""
+        if event.prepare:
+            event.prepare(self)
+        settle(Server(OURS, self.cluster.nodes))
+        numbers = map(str, (self.node.address[1], CLIENTS, RATE, event.seconds, self.keys, SIZE))
+        flags = ["--gentle", "--may-miss"] if event.removes_keys else ["--gentle"]
+        with subprocess.Popen([self.paced, *flags, *numbers], stdout=subprocess.PIPE, text=True) as load:
             try:
                 time.sleep(BEFORE)
-                act(self)
+                event.act(self)
                 said, _ = load.communicate(timeout=MOVE_SECONDS)
             finally:
                 load.kill()
         if load.returncode != 0:
             raise RuntimeError("GET was not answered as it should be")
-        return [float(line) / 1000 for line in said.split()]
+        since_due, since_sent = ([float(figure) / 1000 for figure in line.split()] for line in said.splitlines())
+        return [*since_due, *since_sent[1:3]]
 
-    def write(self, prefix: str, *options: str | int, db: int = 0) -> None:
+    def call(self, *command: str | int) -> None:
+        with self.node.connect(timeout=60) as connection:
+            connection(*command)
+
+    def write(self, prefix: str, *options: str | int) -> None:
         """Writes many keys, one command each."""
         with self.node.connect(timeout=60) as connection:
-            connection("SELECT", db)
             for some in parts(self.many):
                 connection.pipeline([("SET", f"{prefix}{number}", "v" * SIZE, *options) for number in some])
 
@@ -106,34 +128,36 @@ def scrapes(bench: Bench) -> None:
             answer.read()
 
 
-def deleted_set(bench: Bench) -> None:
+def make_set(bench: Bench) -> None:
     with bench.node.connect(timeout=60) as connection:
         for some in parts(bench.many):
             connection("SADD", "set", *some)
-        connection("DEL", "set")
+
+
+def delete_set(bench: Bench) -> None:
+    bench.call("DEL", "set")
 
 
 def flush(bench: Bench) -> None:
-    bench.write("flushed:", db=1)
-    with bench.node.connect(timeout=60) as connection:
-        connection("SELECT", 1)
-        connection("FLUSHDB", "ASYNC")
+    bench.call("FLUSHALL", "ASYNC")
 
 
-def expiry(bench: Bench) -> None:
-    """All end at the same moment."""
-    end = int((time.time() + SECONDS - BEFORE - 3) * 1000)
-    bench.write("ends:", "PXAT", end)
+def write_keys_that_end(bench: Bench) -> None:
+    """All end at the same moment, soon after this returns."""
+    begin = time.time() + WRITE_SECONDS * bench.many / MANY
+    bench.write("ends:", "PXAT", int((begin + BEFORE) * 1000))
+    left = begin - time.time()
+    if left < 0:
+        raise RuntimeError("keys would expire before the load begins: writing them took too long")
+    time.sleep(left)
 
 
 def eviction(bench: Bench) -> None:
     """Each key that is written takes the place of another one."""
-    with bench.node.connect() as connection:
-        connection("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
-        bench.write("old:", "EX", 100_000)
-        connection("CONFIG", "SET", "maxmemory", info(bench.node, "memory")["used_memory"])
-        bench.write("young:", "EX", 100_000)
-        connection("CONFIG", "SET", "maxmemory", 0)
+    bench.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    bench.call("CONFIG", "SET", "maxmemory", info(bench.node, "memory")["used_memory"])
+    bench.write("young:")
+    bench.call("CONFIG", "SET", "maxmemory", 0)
 
 
 def join(bench: Bench) -> None:
@@ -146,20 +170,20 @@ def drain(bench: Bench) -> None:
     bench.cluster.operate(bench.node, "drain", bench.cluster.nodes[-1].name)
 
 
-ONE_NODE: dict[str, Callable[[Bench], None]] = {
-    "nothing": nothing,
-    "a million keys are written": growth,
-    f"{SCRAPES} scrapes of the metrics": scrapes,
-    "a set of a million members is made, and deleted": deleted_set,
-    "another database of a million keys is filled, and flushed": flush,
-    "a million keys are written, and end at one moment": expiry,
-    "a million keys are written at the limit of memory": eviction,
-    "a second node joins, and copies all": join,
+ONE_NODE = {
+    "nothing": Event(nothing),
+    "a million keys are written": Event(growth),
+    f"{SCRAPES} scrapes of the metrics": Event(scrapes),
+    "a set of a million members is deleted": Event(delete_set, prepare=make_set),
+    "a million keys end at one moment": Event(nothing, prepare=write_keys_that_end),
+    "a million keys are written at the limit of memory": Event(eviction, removes_keys=True),
+    "a second node joins, and copies all": Event(join, seconds=2 * SECONDS, removes_keys=True),
+    "`FLUSHALL ASYNC` empties both": Event(flush, removes_keys=True),
 }
-THREE_NODES: dict[str, Callable[[Bench], None]] = {
-    "nothing": nothing,
-    "a fourth node joins": join,
-    "it is drained": drain,
+THREE_NODES = {
+    "nothing": Event(nothing),
+    "a fourth node joins": Event(join, seconds=2 * SECONDS),
+    "it is drained": Event(drain, seconds=2 * SECONDS),
 }
 
 
@@ -183,9 +207,8 @@ def events(options: argparse.Namespace) -> list[Waits]:
         for turn in range(options.rounds):
             with benches(options, count) as bench:
                 server = Server(OURS, bench.cluster.nodes)
-                for event, act in what.items():
-                    tell(options, turn, server, event)
-                    settle(server)
-                    table.add(event, bench.while_it(act, SECONDS * (2 if act in (join, drain) else 1)))
+                for name, event in what.items():
+                    tell(options, turn, server, name)
+                    table.add(name, bench.while_it(event))
         tables.append(table)
     return tables

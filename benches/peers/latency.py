@@ -61,9 +61,9 @@ def measure(
     clients: int = load.CLIENTS,
     seconds: int = SECONDS,
 ) -> list[float]:
-    """The percentiles, in microseconds."""
+    """The percentiles, in microseconds since requests were due."""
     numbers = map(str, (server.port, clients, rate, seconds, keys, SIZE))
     done = subprocess.run([paced, *flags, *numbers], capture_output=True, text=True)
     if done.returncode != 0:
         raise load.Failure(f"{server.name}: {done.stderr.strip()}")
-    return [float(line) for line in done.stdout.split()]
+    return [float(figure) for figure in done.stdout.splitlines()[0].split()]

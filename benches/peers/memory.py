@@ -1,13 +1,14 @@
 """The section `memory`: what keys take beyond their own bytes, and what is left of it after many were overwritten."""
 
 import argparse
+import contextlib
 import random
 import time
 from collections.abc import Callable, Iterable
 
 import load
 from figures import tell
-from servers import Server, alone, columns, info, settle
+from servers import Connection, Server, alone, columns, info, settle
 from table import Table
 
 KEYS = 2_000_000
@@ -23,13 +24,22 @@ OK = b"+OK\r\n"
 # Memory is steady when it went down by less than one part in so many over some seconds. An allocator gives back what it
 # has no use for only after ten.
 STEADY, STEADY_SECONDS, PATIENCE = 1_000, 3, 30
+# Idle clients, few enough for a process that may open 1024 files, and the keys that each has written.
+CLIENTS, WRITTEN = 900, 2_000
+# Servers take buffers from clients that have been idle for some seconds.
+IDLE_SECONDS = 6
+# With this `maxmemory`, new keys are written: so many with values of each size, in this order.
+LIMIT = 100_000_000
+WAVES = {64: 2_000_000, 65_536: 10_000, 1_000: 300_000}
 
 
 def memory(options: argparse.Namespace) -> list[Table]:
-    """Resident bytes per key, and memory after churn."""
+    """Resident bytes per key, memory after churn, of an empty server and its clients, and at the limit."""
     keys = KEYS // options.share
     plain = Table(f"Resident bytes per key beyond key and value, {keys:,} keys", ("value",), columns(), "{:.1f}")
     churned = Table("Bytes taken per live byte after churn", ("measured by",), columns(), "{:.2f}")
+    small = Table("A server without load", ("figure",), columns(), "{:,.1f}")
+    peaks = Table("The most used_memory, as a multiple of maxmemory", ("policy",), columns(), "{:.3f}")
     for turn in range(options.rounds):
         for label, (size, has_deadline) in CASES.items():
             for starting in alone(options.binary):
@@ -42,7 +52,42 @@ def memory(options: argparse.Namespace) -> list[Table]:
             with starting as server:
                 tell(options, turn, server, f"values of random sizes, overwritten {OVERWRITTEN} times")
                 churn(server, keys, turn, churned)
-    return [plain, churned]
+        for starting in alone(options.binary):
+            with starting as server:
+                tell(options, turn, server, "empty, with idle clients, and at its limit")
+                small.add(("resident MB when it is empty",), server, steady(server) / 1e6)
+                small.add(("used_memory per idle client, KiB",), server, idle_client(server) / 1024)
+                peaks.add(("allkeys-lru",), server, peak(server, options.share))
+    return [plain, churned, small, peaks]
+
+
+def peak(server: Server, share: int) -> float:
+    """How far memory passes its limit while values of other sizes take the place of the old ones."""
+    with server.nodes[0].connect(timeout=60) as connection:
+        connection("CONFIG", "SET", "maxmemory", LIMIT // share, "maxmemory-policy", "allkeys-lru")
+        first = 0
+        for size, keys in WAVES.items():
+            commands, at_once = same_size(size, has_deadline=False), min(BATCH, (1 << 20) // size)
+            for _ in range(keys // share // at_once):
+                connection.socket.sendall(b"".join(commands(range(first, first + at_once))))
+                first += at_once
+                # Redis 8.8 refuses a new key now and then.
+                if OK not in [connection.replies.readline() for _ in range(at_once)]:
+                    raise load.Failure(f"{server.name} refuses SET at its limit")
+    return int(info(server.nodes[0], "memory")["used_memory_peak"]) / (LIMIT // share)
+
+
+def idle_client(server: Server) -> float:
+    """Bytes that a client takes which has written many keys and sends nothing more."""
+    commands = same_size(LEAST, has_deadline=False)
+    write(server, WRITTEN, commands)
+    time.sleep(IDLE_SECONDS)
+    before = used(server)
+    with contextlib.ExitStack() as stack:
+        for _ in range(CLIENTS):
+            write_by(stack.enter_context(server.nodes[0].connect(timeout=60)), server, WRITTEN, commands)
+        time.sleep(IDLE_SECONDS)
+        return (used(server) - before) / CLIENTS
 
 
 def churn(server: Server, keys: int, seed: int, table: Table) -> None:
@@ -79,12 +124,17 @@ def random_size(sizes: bytes) -> Callable[[range], Iterable[bytes]]:
 def write(server: Server, keys: int, commands: Callable[[range], Iterable[bytes]]) -> None:
     """Sends the commands of so many keys, each of which has to be answered with OK."""
     with server.nodes[0].connect(timeout=60) as connection:
-        for first in range(0, keys, BATCH):
-            numbers = range(first, min(first + BATCH, keys))
-            connection.socket.sendall(b"".join(commands(numbers)))
-            replies = connection.replies.read(len(OK) * len(numbers))
-            if replies != OK * len(numbers):
-                raise load.Failure(f"{server.name} refuses SET: {replies!r:.200}")
+        write_by(connection, server, keys, commands)
+
+
+def write_by(connection: Connection, server: Server, keys: int, commands: Callable[[range], Iterable[bytes]]) -> None:
+    """Does what `write` does, by a connection that stays open."""
+    for first in range(0, keys, BATCH):
+        numbers = range(first, min(first + BATCH, keys))
+        connection.socket.sendall(b"".join(commands(numbers)))
+        replies = connection.replies.read(len(OK) * len(numbers))
+        if replies != OK * len(numbers):
+            raise load.Failure(f"{server.name} refuses SET: {replies!r:.200}")
 
 
 def resident(server: Server) -> int:
