@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 import load
 from figures import tell
-from servers import Connection, Server, alone, columns, info, settle
+from servers import OURS, Connection, Server, alone, columns, info, settle
 from table import Table
 
 KEYS = 2_000_000
@@ -71,9 +71,10 @@ def peak(server: Server, share: int) -> float:
             for _ in range(keys // share // at_once):
                 connection.socket.sendall(b"".join(commands(range(first, first + at_once))))
                 first += at_once
-                # Redis 8.8 refuses a new key now and then.
-                if OK not in [connection.replies.readline() for _ in range(at_once)]:
-                    raise load.Failure(f"{server.name} refuses SET at its limit")
+                for reply in {connection.replies.readline() for _ in range(at_once)} - {OK}:
+                    # Redis 8.8 refuses new keys now and then, though others may make room for them.
+                    if server.name == OURS or not reply.startswith(b"-OOM"):
+                        raise load.Failure(f"{server.name} refuses SET at its limit: {reply!r}")
     return int(info(server.nodes[0], "memory")["used_memory_peak"]) / (LIMIT // share)
 
 
