@@ -12,7 +12,7 @@ use crate::node::Node;
 const SLACK: u64 = 128 << 10;
 const SLACK_SHARE: u64 = 512;
 
-/// Evictions between two questions to the allocator, at least: one takes as long as some tens of them.
+/// The allocator is asked at most once in so many evictions, since asking costs as much as some tens of evictions.
 const BETWEEN_MEASUREMENTS: usize = 256;
 
 /// What one event loop remembers of its evictions.

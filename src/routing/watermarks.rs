@@ -5,8 +5,8 @@
 //! watermarks to those that they have. For a position at or below a watermark, the connection keeps one bit, and a later
 //! WAIT asks for the watermark in its place.
 //!
-//! A watermark is never below the write that it stands for, and is of the same epoch, so WAIT confirms no write that is
-//! lost. All replicas had it, so WAIT does not wait for writes of other connections either.
+//! A watermark is never below the write that it stands for, and is of the same epoch, so WAIT confirms nothing that it would
+//! not confirm without watermarks. All replicas had it, so WAIT does not wait for writes of other connections either.
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc};
 
@@ -20,7 +20,7 @@ use crate::commands::wait::{CONFIRMED, WritePosition, is_lost};
 /// lasts for as long as a connection refers to it. As many positions may wait to be confirmed.
 const WATERMARKS_LIMIT: usize = 4;
 
-/// Watermarks keep their place in it, and only rise.
+/// A list of watermarks. Each keeps its index, and its offset only rises.
 type List = Rc<RefCell<Vec<WritePosition>>>;
 
 /// The watermarks of one event loop.

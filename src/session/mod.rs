@@ -143,7 +143,7 @@ impl Session {
     pub fn receive(&mut self, input: &[u8], router: &mut Router) -> usize {
         let mut used = 0;
         self.wanted = 0;
-        // After a rest, it goes on with commands that came together.
+        // A pipeline that goes on in a new time slice is still one batch of replies.
         if !std::mem::take(&mut self.rests) {
             self.output.begin_batch();
         }

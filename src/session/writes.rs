@@ -13,7 +13,7 @@ const EPOCHS_LIMIT: usize = 4;
 /// Writes that are remembered as they come, before they are sorted in.
 const RECENT_LIMIT: usize = 128;
 
-/// So few positions take too little memory to replace them by watermarks.
+/// A connection keeps up to so many positions itself: watermarks would save no memory.
 const FEW: usize = 4;
 
 /// Positions are offered for watermarks in the first [`TRIES`] of every [`PERIOD`] sweeps after the last write. If some are
