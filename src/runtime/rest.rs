@@ -20,7 +20,36 @@ thread_local! {
 
 /// Rests for as long as this thread has used a processor since it last rested.
 pub fn rest() {
-    let worked = cpu_time().saturating_sub(RESTED.get());
-    thread::sleep(Duration::from_nanos(worked).clamp(SHORTEST, LONGEST));
+    thread::sleep(worked().clamp(SHORTEST, LONGEST));
     RESTED.set(cpu_time());
+}
+
+/// Like [`rest`], for steps that may be tiny: it never rests for longer than the thread has worked.
+pub fn rest_if_due() {
+    if worked() >= SHORTEST {
+        rest();
+    }
+}
+
+/// The CPU time of this thread since it last rested.
+fn worked() -> Duration {
+    Duration::from_nanos(cpu_time().saturating_sub(RESTED.get()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rest_is_due_only_after_work() {
+        // No work counts before this time.
+        RESTED.set(u64::MAX);
+        rest_if_due();
+        assert_eq!(RESTED.get(), u64::MAX);
+
+        RESTED.set(0);
+        while worked() < SHORTEST {}
+        rest_if_due();
+        assert_ne!(RESTED.get(), 0);
+    }
 }

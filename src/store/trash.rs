@@ -1,0 +1,71 @@
+//! Frees removed data on a thread of its own, so that no request waits for it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+};
+
+use super::{Object, shard::Cleared};
+use crate::runtime::rest::rest_if_due;
+
+/// Removed data that takes time to drop.
+pub(super) enum Trash {
+    Objects(Vec<Object>),
+    Tables(Vec<Cleared>),
+}
+
+impl Trash {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Objects(objects) => objects.iter().map(Object::heap_bytes).sum(),
+            Self::Tables(tables) => tables.iter().map(|cleared| cleared.bytes).sum(),
+        }
+    }
+}
+
+/// The queue of the thread `drop`, which ends when this is dropped.
+pub(super) struct Bin {
+    queue: crossbeam_channel::Sender<(Trash, usize)>,
+    bytes: Arc<AtomicUsize>,
+}
+
+impl Bin {
+    /// Starts the thread.
+    pub(super) fn start() -> Self {
+        let (queue, thrown) = crossbeam_channel::unbounded();
+        let bytes = Arc::new(AtomicUsize::new(0));
+        let left = Arc::clone(&bytes);
+        let empty = move || {
+            for (trash, bytes) in thrown {
+                // A flush brings the tables of all shards at once, which would occupy a core for long. Objects get no
+                // rest: all loops together may remove them as fast as this thread frees them.
+                let is_flush = matches!(trash, Trash::Tables(_));
+                drop(trash);
+                left.fetch_sub(bytes, Relaxed);
+                if is_flush {
+                    rest_if_due();
+                }
+            }
+        };
+        thread::Builder::new()
+            .name("drop".into())
+            .spawn(empty)
+            .expect("the system gives a thread at start-up");
+        Self { queue, bytes }
+    }
+
+    pub(super) fn throw(&self, trash: Trash) {
+        let bytes = trash.bytes();
+        self.bytes.fetch_add(bytes, Relaxed);
+        // The receiver lives as long as the sender.
+        let _ = self.queue.send((trash, bytes));
+    }
+
+    /// Bytes that are not freed yet.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+}
