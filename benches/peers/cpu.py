@@ -130,13 +130,19 @@ def new_keys(server: Server, share: int) -> Iterator[tuple[str, load.Sample]]:
         settle(server)
         (below,) = NEW.run(server, share)
         yield NEW.label, below
-        for setting in (("maxmemory-policy", "allkeys-lru"), ("maxmemory", info(server.nodes[0])["used_memory"])):
-            if connection("CONFIG", "SET", *setting) != "OK":
-                raise RuntimeError(f"{server.name} refuses {setting}")
+        limit_memory(server)
         # During the first run, the server gets used to the limit.
         for _ in range(2):
             full = at_the_limit(server, share)
         yield f"{NEW.label}, memory is full", full
+
+
+def limit_memory(server: Server) -> None:
+    """Sets `maxmemory` to what is in use, so that each new key evicts another one."""
+    with server.nodes[0].connect(timeout=60) as connection:
+        for setting in (("maxmemory-policy", "allkeys-lru"), ("maxmemory", info(server.nodes[0])["used_memory"])):
+            if connection("CONFIG", "SET", *setting) != "OK":
+                raise RuntimeError(f"{server.name} refuses {setting}")
 
 
 def at_the_limit(server: Server, share: int) -> load.Sample:

@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import dataclasses
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.request
@@ -12,13 +13,15 @@ from typing import Any
 
 from figures import spread, tell
 from latency import build_paced
-from servers import ADMIN_DOOR, OURS, Cluster, Node, Server, info, settle
+from servers import ADMIN_DOOR, OURS, Cluster, Node, Server, info, peers, settle, started
 
 KEYS, SIZE = 10_000_000, 32
 # Load that leaves most of a machine to what happens beside it.
 CLIENTS, RATE = 10, 4_000
 # Load begins so many seconds before something happens, and lasts for so many in all.
 BEFORE, SECONDS = 1, 10
+# How long the load lasts that runs through all events.
+LONG_SECONDS = 600
 SCRAPES = 20
 # Keys that are written, removed or given up; members of the set that is deleted.
 MANY = 1_000_000
@@ -83,19 +86,21 @@ class Bench:
         if event.prepare:
             event.prepare(self)
         settle(Server(OURS, self.cluster.nodes))
-        numbers = map(str, (self.node.address[1], CLIENTS, RATE, event.seconds, self.keys, SIZE))
-        flags = ["--gentle", "--may-miss"] if event.removes_keys else ["--gentle"]
+        with self.load(self.node, event.seconds, may_miss=event.removes_keys) as load:
+            time.sleep(BEFORE)
+            event.act(self)
+            return latencies(load)
+
+    @contextlib.contextmanager
+    def load(self, node: Node, seconds: int, *, may_miss: bool) -> Iterator[subprocess.Popen[str]]:
+        """Sends GET to a node at a steady rate."""
+        numbers = map(str, (node.address[1], CLIENTS, RATE, seconds, self.keys, SIZE))
+        flags = ["--gentle", "--may-miss"] if may_miss else ["--gentle"]
         with subprocess.Popen([self.paced, *flags, *numbers], stdout=subprocess.PIPE, text=True) as load:
             try:
-                time.sleep(BEFORE)
-                event.act(self)
-                said, _ = load.communicate(timeout=MOVE_SECONDS)
+                yield load
             finally:
                 load.kill()
-        if load.returncode != 0:
-            raise RuntimeError("GET was not answered as it should be")
-        since_due, since_sent = ([float(figure) / 1000 for figure in line.split()] for line in said.splitlines())
-        return [*since_due, *since_sent[1:3]]
 
     def call(self, *command: str | int) -> None:
         with self.node.connect(timeout=60) as connection:
@@ -106,6 +111,15 @@ class Bench:
         with self.node.connect(timeout=60) as connection:
             for some in parts(self.many):
                 connection.pipeline([("SET", f"{prefix}{number}", "v" * SIZE, *options) for number in some])
+
+
+def latencies(load: subprocess.Popen[str]) -> list[float]:
+    """Waits for the end of a load. Returns milliseconds, one figure for each of PERCENTILES."""
+    said, _ = load.communicate(timeout=MOVE_SECONDS)
+    if load.returncode != 0:
+        raise RuntimeError("GET was not answered as it should be")
+    since_due, since_sent = ([float(figure) / 1000 for figure in line.split()] for line in said.splitlines())
+    return [*since_due, *since_sent[1:3]]
 
 
 def parts(count: int) -> Iterator[range]:
@@ -211,4 +225,28 @@ def events(options: argparse.Namespace) -> list[Waits]:
                     tell(options, turn, server, name)
                     table.add(name, bench.while_it(event))
         tables.append(table)
-    return tables
+    return [*tables, without_a_break(options)]
+
+
+def without_a_break(options: argparse.Namespace) -> Waits:
+    """One long load, during which all events of one node happen at even intervals, each with its preparation."""
+    seconds = LONG_SECONDS // options.share
+    with (
+        benches(options, 1) as bench,
+        started(peers()[0]) as empty,
+        bench.load(bench.node, seconds, may_miss=True) as load,
+        bench.load(empty.nodes[0], seconds, may_miss=True) as control,
+    ):
+        began = time.monotonic()
+        for number, (name, event) in enumerate(ONE_NODE.items()):
+            time.sleep(max(0, began + seconds * number / len(ONE_NODE) - time.monotonic()))
+            print(f"  without a break: {name}", file=sys.stderr, flush=True)
+            if event.prepare:
+                event.prepare(bench)
+            event.act(bench)
+            if load.poll() is not None:
+                raise RuntimeError(f"the load ended early, with status {load.returncode}: {name}")
+        table = Waits(f"GET, {RATE:,} a second, in ms: {seconds} s without a break, {bench.keys:,} keys")
+        table.add("all events of the first table", latencies(load))
+        table.add(f"an empty {empty.name} at the same time", latencies(control))
+    return table

@@ -79,13 +79,19 @@ def replay(server: Server, trace: Trace, share: int, policy: str, hurry: int) ->
     """The part of requests that find their key; where one does not, its value is written."""
     keys, sizes = trace
     value = b"v" * max(sizes)
+    refused = 0
     with server.nodes[0].connect(timeout=60) as connection:
 
         def ask(*commands: tuple[Any, ...]) -> list[Any]:
+            nonlocal refused
             replies: list[Any] = connection.pipeline(commands)
-            for reply in replies:
-                if isinstance(reply, ErrorReply):
+            for command, reply in zip(commands, replies, strict=True):
+                if not isinstance(reply, ErrorReply):
+                    continue
+                # Redis 8.8 refuses new keys now and then. Such a key stays missing, as it would for any application.
+                if server.name == OURS or command[0] != "SET" or not str(reply).startswith("OOM"):
                     raise load.Failure(f"{server.name}: {reply}")
+                refused += 1
             return replies
 
         for _ in range(WARM):
@@ -108,4 +114,6 @@ def replay(server: Server, trace: Trace, share: int, policy: str, hurry: int) ->
             found += len(batch) - len(missing)
             ask(*(("SET", b"k%015d" % key, value[:size]) for key, size in missing))
             time.sleep(max(0, start + SECONDS / hurry * at / len(keys) - time.monotonic()))
+    if refused:
+        print(f"  {server.name}, {policy}: {refused:,} of {len(keys) - found:,} writes refused", file=sys.stderr)
     return found / len(keys)

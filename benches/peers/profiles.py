@@ -33,10 +33,16 @@ LOADS = [
     cpu.Load("GET, -P 1, 500 clients", 300_000, ("-t", "get"), pipeline=1, clients=500, data=cpu.SMALL),
     cpu.Load("SET, -P 16", 3_200_000, ("-t", "set"), data=cpu.SMALL),
     cpu.Load("GET, -P 16", 3_200_000, ("-t", "get"), data=cpu.SMALL),
+    cpu.Load("SET, -P 64", 3_200_000, ("-t", "set"), pipeline=64, data=cpu.SMALL),
+    cpu.Load("GET, -P 64", 3_200_000, ("-t", "get"), pipeline=64, data=cpu.SMALL),
     cpu.Load("INCR of one key, -P 16", 3_200_000, ("-t", "incr")),
     cpu.Load("MGET of 16 keys, -P 16", 320_000, ("MGET", *[cpu.RANDOM] * cpu.MANY), data=cpu.SMALL),
+    cpu.Load("MSET of 16 keys, -P 16", 80_000, ("MSET", *[cpu.RANDOM, "v" * 64] * cpu.MANY), data=cpu.SMALL),
+    cpu.Load("SET, 1 KiB, -P 16", 800_000, ("-t", "set"), data=cpu.Data(100_000, 1 << 10)),
+    cpu.Load("SET, 16 KiB, -P 16", 160_000, ("-t", "set"), data=cpu.Data(10_000, 1 << 14)),
     cpu.Load("GET, 16 KiB, -P 16", 320_000, ("-t", "get"), data=cpu.Data(10_000, 1 << 14)),
     cpu.Load("SET, 1 MiB, -P 1", 6_000, ("-t", "set"), pipeline=1, clients=10, data=cpu.Data(100, 1 << 20)),
+    cpu.Load("GET, 1 MiB, -P 1", 3_000, ("-t", "get"), pipeline=1, clients=10, data=cpu.Data(100, 1 << 20)),
 ]
 FORWARDED = cpu.Load("3 nodes, SET through one, -P 16", 1_600_000, ("-t", "set"), data=cpu.SMALL)
 
@@ -76,6 +82,12 @@ def profile(options: argparse.Namespace) -> list[Split]:
             for server in servers:
                 tell(options, 0, server, each.label)
                 split.rows[each.label, server.name] = sampled(server, each, options.share)
+    with ringfort("Ringfort", 1, options.binary, "--threads", "1") as node:
+        tell(options, 0, node, "new keys, and where memory is full")
+        split.rows["new keys, -P 16", node.name] = sampled(node, cpu.NEW, options.share)
+        cpu.limit_memory(node)
+        cpu.at_the_limit(node, options.share)
+        split.rows["new keys, memory is full, -P 16", node.name] = sampled(node, cpu.NEW, options.share)
     with ringfort("Ringfort", 3, options.binary) as cluster:
         cpu.fill([cluster], cpu.SMALL, options.share)
         tell(options, 0, cluster, FORWARDED.label)
