@@ -353,6 +353,7 @@ pub struct Clients {
     each_turn: EachTurn,
     all: Mutex<BTreeMap<u64, Arc<Shared>>>,
     monitors: Monitors,
+    buffered: AtomicU64,
     /// Redis and Valkey servers that follow this node.
     pub replicas: Replicas,
     /// Connections that were closed because a web browser may be behind them.
@@ -372,6 +373,11 @@ struct EachTurn {
 }
 
 impl Clients {
+    /// Bytes that the buffers of all clients take. They do not count for `maxmemory`.
+    pub fn buffered(&self) -> u64 {
+        self.buffered.load(Ordering::Relaxed)
+    }
+
     /// Enters a new connection, unless there are `most` already.
     pub fn enter(
         &self,

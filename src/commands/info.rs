@@ -241,7 +241,7 @@ fn clients(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
 fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Result {
     let settings = cx.node.config.load();
     let (memory, store) = (&cx.node.memory, &cx.node.store);
-    memory.refresh(store);
+    cx.node.measure_memory();
     let (used, peak, dataset) = (memory.used(store), memory.peak(), store.used() as u64);
     let allocator = memory.allocator();
     let (fragmentation_bytes, fragmentation) = allocator.fragmentation();

@@ -342,7 +342,14 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("lfu-decay-time", integer, lfu_decay_time, 0..=255),
     // Expired keys are found without looking at others: there is no effort to choose.
     fixed!("active-expire-effort", "1"),
-    fixed!("maxmemory-clients", "0"),
+    Directive {
+        name: "maxmemory-clients",
+        aliases: &[],
+        when: When::Running,
+        scope: Scope::Cluster,
+        print: |settings| settings.maxmemory_clients.print(),
+        parse: |settings, text| settings.maxmemory_clients.parse(text),
+    },
     fixed!("lazyfree-lazy-eviction", "yes"),
     fixed!("lazyfree-lazy-expire", "yes"),
     fixed!("lazyfree-lazy-server-del", "yes"),

@@ -7,6 +7,7 @@
 //! The settings in force are one immutable value. A change builds the next one, and only if all of it is sound does it
 //! take the place of the old one, so nobody ever sees half a change.
 
+mod client_budget;
 pub mod directives;
 pub mod file;
 mod limits;
@@ -26,6 +27,7 @@ use std::{
 use arc_swap::ArcSwap;
 
 pub use self::{
+    client_budget::ClientBudget,
     directives::{Directive, Scope, find, matching},
     limits::Limits,
     output_limits::OutputLimits,
@@ -92,6 +94,8 @@ pub struct Settings {
     pub enable_debug_command: Allowed,
     /// Bytes of memory that may be used; 0: no limit.
     pub maxmemory: u64,
+    /// What the buffers of all clients may take together.
+    pub maxmemory_clients: ClientBudget,
     /// What happens at the limit.
     pub policy: Policy,
     /// Keys that are looked at to find one to evict.
@@ -234,6 +238,7 @@ impl Default for Settings {
             output_limits: OutputLimits::default(),
             enable_debug_command: Allowed::No,
             maxmemory: 0,
+            maxmemory_clients: ClientBudget::default(),
             policy: Policy::NoEviction,
             maxmemory_samples: 5,
             lfu_log_factor: 10,

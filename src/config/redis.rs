@@ -175,7 +175,6 @@ const TUNING: &[&str] = &[
     "logfile",
     "max-new-connections-per-cycle",
     "max-new-tls-connections-per-cycle",
-    "maxmemory-clients",
     "maxmemory-eviction-tenacity",
     "min-replicas-max-lag",
     "min-slaves-max-lag",

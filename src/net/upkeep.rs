@@ -114,11 +114,14 @@ impl EventLoop {
             let settings = self.node.config.load();
             self.node.store.set_log_budget(memory::log_budget(&settings));
             self.node.store.trim_logs();
-            self.node.memory.refresh(&self.node.store);
+            self.node.measure_memory();
+            let used = self.node.memory.used(&self.node.store);
+            self.node.memory.allowance().refresh(used, self.node.clients.buffered(), settings.maxmemory);
+            let limit = self.node.memory.limit(&settings);
             self.node.store.admission.note(self.node.clock.wall_ms());
-            self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, settings.maxmemory));
+            self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, limit));
             self.node.memory.watch(&self.node.store, &settings);
-            let is_short = self.node.memory.is_short(&self.node.store, settings.maxmemory);
+            let is_short = self.node.memory.is_short(&self.node.store, limit);
             self.node.store.set_short(is_short, settings.policy);
         }
     }

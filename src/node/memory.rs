@@ -16,6 +16,7 @@ use tikv_jemalloc_ctl::{Access, AsName, background_thread, epoch, stats, thread}
 
 use crate::{
     config::Settings,
+    node::allowance::Allowance,
     store::{Policy, Store},
 };
 
@@ -69,6 +70,8 @@ fn difference(less: u64, more: u64) -> (u64, f64) {
 /// The memory of a node.
 #[derive(Debug)]
 pub struct Memory {
+    /// What the machine or the control group allows.
+    allowance: Allowance,
     /// Whether jemalloc is the allocator.
     is_measured: bool,
     /// Bytes that were in use before the node had any data.
@@ -92,6 +95,7 @@ impl Memory {
         }
         let at_start = if is_measured { measure() } else { None };
         Self {
+            allowance: Allowance::new(),
             is_measured,
             startup: at_start.map_or(0, |(allocator, caches)| allocator.allocated.saturating_sub(caches)),
             beyond: AtomicI64::new(0),
@@ -103,14 +107,14 @@ impl Memory {
         }
     }
 
-    /// Asks the allocator. Takes tens of microseconds.
-    pub fn refresh(&self, store: &Store) {
+    /// Asks the allocator. Takes tens of microseconds. `buffered` is what the buffers of clients take: it does not count.
+    pub fn refresh(&self, store: &Store, buffered: u64) {
         let account = account(store);
         let now = if self.is_measured { measure() } else { None };
         let (allocator, caches) =
             now.unwrap_or((Allocator { allocated: account, active: account, resident: account }, 0));
         let used = if now.is_some() {
-            allocator.allocated.saturating_sub(self.startup + caches + store.dropping() as u64)
+            allocator.allocated.saturating_sub(self.startup + caches + buffered + store.dropping() as u64)
         } else {
             account
         };
@@ -119,6 +123,16 @@ impl Memory {
         self.active.store(allocator.active, Relaxed);
         self.resident.store(allocator.resident, Relaxed);
         self.peak.fetch_max(used, Relaxed);
+    }
+
+    /// What the machine or the control group allows this node.
+    pub fn allowance(&self) -> &Allowance {
+        &self.allowance
+    }
+
+    /// The limit that the node enforces under these settings; 0 means none.
+    pub fn limit(&self, settings: &Settings) -> u64 {
+        self.allowance.limit(settings.maxmemory)
     }
 
     /// Bytes in use: what `maxmemory` limits.
@@ -245,7 +259,7 @@ mod tests {
     #[test]
     fn without_jemalloc_the_account_alone_counts() {
         let (memory, store) = (Memory::new(), Store::new(1, 0));
-        memory.refresh(&store);
+        memory.refresh(&store, 0);
         assert_eq!(memory.used(&store), 0);
         put(&store, Role::Primary, "k");
         assert!(store.used() > 1_000);

@@ -25,6 +25,7 @@ use crate::{
     },
 };
 
+pub mod allowance;
 pub mod memory;
 pub mod snapshots;
 #[cfg(test)]
@@ -109,6 +110,11 @@ impl Node {
     /// The node in its current incarnation.
     pub fn member(&self) -> Member {
         Member { node: self.id, incarnation: Incarnation(self.incarnation.load(Ordering::Acquire)) }
+    }
+
+    /// Asks the allocator how much memory is in use.
+    pub fn measure_memory(&self) {
+        self.memory.refresh(&self.store, self.clients.buffered());
     }
 
     /// The server that the cluster follows, and how far it is.

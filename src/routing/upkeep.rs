@@ -59,7 +59,7 @@ impl Router {
     pub fn evict_some(&mut self) -> bool {
         self.over_limit = false;
         if !self.node.lease.holds(self.now.boot) || !self.is_over_limit() {
-            self.ceiling.note(&self.node, self.settings.maxmemory);
+            self.ceiling.note(&self.node, self.node.memory.limit(&self.settings));
             return false;
         }
         let last = self.evict_down(EVICTIONS);
@@ -68,7 +68,7 @@ impl Router {
     }
 
     fn is_over_limit(&self) -> bool {
-        let limit = self.settings.maxmemory;
+        let limit = self.node.memory.limit(&self.settings);
         limit > 0 && self.used_memory() > limit
     }
 
@@ -80,7 +80,7 @@ impl Router {
     /// passed. Returns what came of the last attempt if the limit is still passed.
     fn evict_down(&mut self, most: usize) -> Option<Eviction> {
         let last = self.watched(Event::EvictionCycle, |router| router.evict_step(most));
-        self.ceiling.note(&self.node, self.settings.maxmemory);
+        self.ceiling.note(&self.node, self.node.memory.limit(&self.settings));
         last
     }
 
@@ -96,7 +96,7 @@ impl Router {
         };
         let samples = self.settings.maxmemory_samples as usize;
         let rules = Rules { policy: self.settings.policy, samples, access };
-        let (limit, mut used) = (self.settings.maxmemory, self.used_memory());
+        let (limit, mut used) = (node.memory.limit(&self.settings), self.used_memory());
         let (mut last, mut missed_in_a_row) = (Eviction::Missed, 0);
         for number in 0..EVICTIONS_LIMIT {
             if (number >= most && !self.ceiling.is_passed(&node, limit)) || missed_in_a_row == MISSES {
@@ -120,7 +120,7 @@ impl Router {
                     self.ready.extend(changed.into_iter().flatten().map(|key| Ready { shard, key }));
                     missed_in_a_row = 0;
                     if self.ceiling.count_eviction(limit, used.saturating_sub(self.used_memory())) {
-                        node.memory.refresh(&node.store);
+                        node.measure_memory();
                     }
                 }
                 Eviction::Missed => missed_in_a_row += 1,

@@ -155,7 +155,8 @@ fn make_room(node: &Node) -> bool {
     let began = node.clock.boot();
     loop {
         let settings = node.config.load();
-        if settings.maxmemory == 0 || node.memory.used(&node.store) < settings.maxmemory {
+        let limit = node.memory.limit(&settings);
+        if limit == 0 || node.memory.used(&node.store) < limit {
             return true;
         }
         let waited = Duration::from_nanos(node.clock.boot().saturating_sub(began));
