@@ -12,11 +12,12 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
-use tikv_jemalloc_ctl::{Access, AsName, background_thread, epoch, stats, thread};
-
 use crate::{
     config::Settings,
-    node::allowance::Allowance,
+    node::{
+        allocator::{Allocator, is_jemalloc, measure, return_pages_soon},
+        allowance::Allowance,
+    },
     store::{Policy, Store},
 };
 
@@ -24,47 +25,12 @@ use crate::{
 /// larger: otherwise a node with a small limit would evict its data for them.
 const LOG_SHARE: u64 = 8;
 
-/// The allocator's statistic for the bytes in the caches of all threads. Arena number 4096 stands for all arenas.
-const THREAD_CACHES: &[u8] = b"stats.arenas.4096.tcache_bytes\0";
-
-/// After how long the allocator returns unused pages to the system, in milliseconds. With its default of 10 s, a node
-/// whose values change in size can hold far more than its limit.
-const KEEP_PAGES_MS: isize = 1_000;
-
 /// Bytes that the logs of all shards may take together.
 pub fn log_budget(settings: &Settings) -> usize {
     match settings.maxmemory {
         0 => settings.log_budget,
         limit => settings.log_budget.min(usize::try_from(limit / LOG_SHARE).unwrap_or(usize::MAX)),
     }
-}
-
-/// The allocator's figures, in bytes: INFO's `allocator_*`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Allocator {
-    /// Bytes that are allocated.
-    pub allocated: u64,
-    /// Bytes in pages that have something allocated in them.
-    pub active: u64,
-    /// Bytes in pages that the allocator holds in RAM.
-    pub resident: u64,
-}
-
-impl Allocator {
-    /// The bytes in active pages that are not allocated, and the ratio of active to allocated bytes.
-    pub fn fragmentation(&self) -> (u64, f64) {
-        difference(self.allocated, self.active)
-    }
-
-    /// The bytes in resident pages that are not active, and the ratio of resident to active bytes.
-    pub fn overhead(&self) -> (u64, f64) {
-        difference(self.active, self.resident)
-    }
-}
-
-fn difference(less: u64, more: u64) -> (u64, f64) {
-    let ratio = if less == 0 { 1.0 } else { more as f64 / less as f64 };
-    (more.saturating_sub(less), ratio)
 }
 
 /// The memory of a node.
@@ -206,39 +172,6 @@ fn account(store: &Store) -> u64 {
     (store.used() + store.log_bytes()) as u64
 }
 
-/// Whether Rust's allocations come from jemalloc.
-fn is_jemalloc() -> bool {
-    let Ok(allocated) = thread::allocatedp::read() else { return false };
-    let before = allocated.get();
-    let probe = std::hint::black_box(vec![0u8; 64]);
-    drop(probe);
-    allocated.get() > before
-}
-
-/// Makes the allocator return unused pages after [`KEEP_PAGES_MS`], by a thread of its own, so that idle arenas do so,
-/// too.
-fn return_pages_soon() -> tikv_jemalloc_ctl::Result<()> {
-    "arenas.dirty_decay_ms\0".name().write(KEEP_PAGES_MS)?;
-    let arenas: u32 = "arenas.narenas\0".name().read()?;
-    for arena in 0..arenas {
-        // Arenas that are not in use yet refuse this, and begin with the setting above.
-        let _ = format!("arena.{arena}.dirty_decay_ms\0").name().write(KEEP_PAGES_MS);
-    }
-    background_thread::write(true)
-}
-
-/// The allocator's figures, and how many of the allocated bytes are in the caches of threads.
-fn measure() -> Option<(Allocator, u64)> {
-    epoch::advance().ok()?;
-    let allocator = Allocator {
-        allocated: stats::allocated::read().ok()? as u64,
-        active: stats::active::read().ok()? as u64,
-        resident: stats::resident::read().ok()? as u64,
-    };
-    let caches: usize = THREAD_CACHES.name().read().ok()?;
-    Some((allocator, caches as u64))
-}
-
 #[cfg(test)]
 mod tests {
     use ringfort_cluster::ShardId;
@@ -317,12 +250,5 @@ mod tests {
         let budget =
             |maxmemory| log_budget(&Settings { maxmemory, log_budget: 1_000, ..Settings::default() });
         assert_eq!((budget(0), budget(80), budget(8_000), budget(1 << 40)), (1_000, 10, 1_000, 1_000));
-    }
-
-    #[test]
-    fn fragmentation_is_told_in_bytes_and_as_a_ratio() {
-        let allocator = Allocator { allocated: 100, active: 150, resident: 300 };
-        assert_eq!((allocator.fragmentation(), allocator.overhead()), ((50, 1.5), (150, 2.0)));
-        assert_eq!(Allocator::default().fragmentation(), (0, 1.0));
     }
 }

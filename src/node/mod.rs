@@ -25,6 +25,7 @@ use crate::{
     },
 };
 
+pub mod allocator;
 pub mod allowance;
 pub mod memory;
 pub mod snapshots;
