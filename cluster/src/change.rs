@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    capacity::{Capacity, DefaultLimit, MemoryLimit},
     codec,
     events::{Events, Kind},
     ids::{ClusterId, Epoch, Member, NodeId, Offset, SLOTS, ShardId, Version},
@@ -86,6 +87,16 @@ pub enum Change {
     /// All nodes read this [format](crate::codec), so the cluster uses it from now on. A node that does not read it cannot
     /// come back.
     Raise(u8),
+    /// A node announces its capacity.
+    Announce {
+        /// The node, in the incarnation that announces.
+        member: Member,
+        /// Its capacity.
+        capacity: Capacity,
+        /// A new limit for every node that has none of its own. It is part of this change so that placement never sees
+        /// the new limit of one node beside the old limits of the others.
+        default_limit: Option<MemoryLimit>,
+    },
 }
 
 impl Change {
@@ -93,6 +104,7 @@ impl Change {
     pub(crate) fn format(&self) -> u8 {
         match self {
             Self::SetDirectives(_) | Self::ProposeRule { .. } | Self::SettleRule { .. } => 2,
+            Self::Note { kind: Kind::Memory, .. } | Self::Announce { .. } => codec::CAPACITY,
             Self::Note { .. } | Self::EditDirectives(_) => 3,
             Self::Raise(format) => *format,
             Self::Found { .. }
@@ -249,6 +261,7 @@ impl Topology {
             directives: Directives::default(),
             slot_rule: SlotRule::default(),
             events: Events::default(),
+            default_limit: DefaultLimit::default(),
             format: codec::FORMAT,
         }
     }
@@ -338,6 +351,15 @@ impl Topology {
                     self.slot_rule.in_force = next.text;
                 }
             }
+            Change::Announce { member, capacity, default_limit } => {
+                if !self.is_alive(*member) {
+                    return Err(Refused::IncarnationOver);
+                }
+                self.nodes.get_mut(&member.node).ok_or(Refused::Unknown)?.capacity = Some(*capacity);
+                if let Some(limit) = *default_limit {
+                    self.default_limit = DefaultLimit { limit, since: version };
+                }
+            }
             // Whoever applies changes in the order of the log adds events, for this and for the others, and goes by the
             // format of each.
             Change::Note { .. } | Change::Raise(_) => {}
@@ -347,19 +369,19 @@ impl Topology {
     }
 
     fn admit(&mut self, info: &NodeInfo, version: Version) -> Result<(), Refused> {
-        let mut draining = false;
+        let (mut draining, mut capacity) = (false, None);
         if let Some(known) = self.nodes.get(&info.id) {
             let (old, state) = (known.info.incarnation, known.state);
             if info.incarnation < old || (info.incarnation == old && state == NodeState::Dead) {
                 return Err(Refused::IncarnationOver);
             }
-            draining = known.draining;
+            (draining, capacity) = (known.draining, known.capacity);
             if info.incarnation > old {
                 self.end(Member { node: info.id, incarnation: old }, version);
             }
         }
-        self.nodes
-            .insert(info.id, Node { info: info.clone(), state: NodeState::Alive, draining, leaving: false });
+        let node = Node { info: info.clone(), state: NodeState::Alive, draining, leaving: false, capacity };
+        self.nodes.insert(info.id, node);
         Ok(())
     }
 
@@ -498,13 +520,13 @@ fn founded(cluster: ClusterId, settings: Settings, first: NodeInfo, version: Ver
         successor: None,
         changed: version,
     };
+    let node = Node { info: first, state: NodeState::Alive, draining: false, leaving: false, capacity: None };
     Topology {
         cluster,
         version,
         shards: vec![shard; usize::from(settings.shards)],
         settings,
-        nodes: [(first.id, Node { info: first, state: NodeState::Alive, draining: false, leaving: false })]
-            .into(),
+        nodes: [(primary.node, node)].into(),
         ..Topology::unfounded()
     }
 }
@@ -673,6 +695,22 @@ pub(crate) mod tests {
         topology.apply(&end(info(2, 1).member())).unwrap();
         topology.apply(&Change::Remove(NodeId([2; 20]))).unwrap();
         assert!(topology.shards.iter().all(|shard| shard.replicas.is_empty()));
+    }
+
+    #[test]
+    fn a_capacity_outlives_a_restart_and_only_the_living_incarnation_changes_it() {
+        let mut topology = two_nodes();
+        let announce = |member, bytes, default_limit| {
+            let capacity = Capacity { limit: MemoryLimit::Bytes(bytes), ..Capacity::default() };
+            Change::Announce { member, capacity, default_limit }
+        };
+        let (first, second) = (info(1, 1).member(), info(2, 1).member());
+        assert_eq!(topology.maxmemory_of(&second.node), None);
+        topology.apply(&announce(second, 0, None)).unwrap();
+        topology.apply(&announce(first, 50, Some(MemoryLimit::Bytes(20)))).unwrap();
+        topology.apply(&Change::Admit(info(2, 2))).unwrap();
+        assert_eq!(topology.apply(&announce(second, 70, None)), Err(Refused::IncarnationOver));
+        assert_eq!([first, second].map(|member| topology.maxmemory_of(&member.node)), [Some(50), Some(20)]);
     }
 
     #[test]

@@ -11,16 +11,17 @@
 //! | --- | --- |
 //! | 1 | the release at commit 1179cf6 |
 //! | 2 | [settings of the whole cluster](crate::topology::Topology::directives), and the slot rule |
-//! | 3 | [events](crate::events), and the time of each entry of the log |
+//! | 3 | the release at commit 19bdc3d: [events](crate::events), and the time of each entry of the log |
+//! | 4 | [memory limits](crate::capacity) of the nodes, and events about memory |
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u8 = 3;
+pub const FORMAT: u8 = 4;
 
-/// The format of the release before this one. Its nodes and those of this one can be in one cluster.
+/// The format of the release at commit 1179cf6. Its nodes and those of this one can be in one cluster.
 pub const RELEASED: u8 = 1;
 
 /// The first format.
@@ -28,6 +29,12 @@ pub(crate) const FIRST: u8 = 1;
 
 /// The first format whose entries of the log have a time.
 pub(crate) const TIMED: u8 = 3;
+
+/// The first format whose topology has the memory limits of the nodes.
+pub(crate) const CAPACITY: u8 = 4;
+
+/// The format of transactions, functions and log positions. They have not changed since, so nodes of format 3 read them.
+const DATA: u8 = 3;
 
 /// No record is larger than this, in bytes: a topology of a thousand nodes takes a tenth of it.
 pub const RECORD_LIMIT: usize = 16 << 20;
@@ -84,9 +91,10 @@ impl<const N: u8> Since<N> {
     }
 }
 
-/// Encodes a value in the newest format: for nodes of this release alone.
+/// Encodes a value of the data plane, such as a transaction, so that nodes of format 3 and later read it. Use [`encode_in`]
+/// for a topology or a change: this function omits the fields that later formats have added.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    encode_in(FORMAT, value)
+    encode_in(DATA, value)
 }
 
 /// Encodes a value in this format. What the format has no place for is left out.
@@ -131,6 +139,11 @@ mod tests {
         assert!(matches!(decode::<u8>(&[9, 1]), Err(BadRecord::Format(9))));
         assert!(matches!(decode::<u8>(&[]), Err(BadRecord::Empty)));
         assert_eq!(decode::<u8>(&encode(&7u8)).unwrap(), 7);
+    }
+
+    #[test]
+    fn the_data_plane_stays_readable_for_nodes_of_format_3() {
+        assert_eq!(encode(&7u8), [3, 7]);
     }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]

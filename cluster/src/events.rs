@@ -89,6 +89,8 @@ pub enum Kind {
     Note,
     /// A node had no majority of the council for a while.
     NoMajority,
+    /// Shards stay short of copies because no node has the memory for them. Needs [`Topology::uses_capacity`].
+    Memory,
 }
 
 impl Kind {
@@ -111,12 +113,13 @@ impl Kind {
             Self::SnapshotFailed => "snapshot-failed",
             Self::Note => "note",
             Self::NoMajority => "no-majority",
+            Self::Memory => "memory",
         }
     }
 
     /// Whether something went wrong.
     pub fn is_trouble(self) -> bool {
-        matches!(self, Self::Lost | Self::DataLost | Self::SnapshotFailed | Self::NoMajority)
+        matches!(self, Self::Lost | Self::DataLost | Self::SnapshotFailed | Self::NoMajority | Self::Memory)
     }
 }
 
@@ -240,7 +243,16 @@ pub(crate) fn events_of(
                 "all nodes run this release now, and the cluster uses what is new in it: none can go back";
             vec![event(Kind::Note, None, text.into())]
         }
+        Change::Configure(settings) if settings.replicas != before.settings.replicas => {
+            let (new, old) = (settings.replicas, before.settings.replicas);
+            vec![event(Kind::Settings, None, format!("replicas is now {new} (was {old})"))]
+        }
+        Change::Announce { default_limit: Some(limit), .. } => {
+            let text = format!("maxmemory is now {limit} on every node that has no limit of its own");
+            vec![event(Kind::Settings, None, text)]
+        }
         Change::Leave(_)
+        | Change::Announce { .. }
         | Change::Drain { .. }
         | Change::Configure(_)
         | Change::ProposeRule { .. }

@@ -6,7 +6,7 @@
 //! - [`ids`]: the terms, as types.
 //! - [`topology`]: the value that is agreed on; [`change`]: how it changes; [`events`]: what that means to people.
 //! - [`ring`]: which nodes a shard prefers; [`placement`]: where its copies shall be, by bounded loads (`balance`);
-//!   [`planner`]: the steps that lead there.
+//!   [`planner`]: the steps that lead there; [`capacity`]: the memory limits from which each node's share follows.
 //! - [`lease`]: which nodes may serve, and which are surely dead.
 //! - [`council`]: how the nodes agree on a change, by Raft.
 //! - [`directory`]: a node's identity, on disk; [`refusals`]: the incarnations that it has helped to declare dead.
@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 mod balance;
+pub mod capacity;
 pub mod change;
 pub mod codec;
 pub mod council;
@@ -30,6 +31,7 @@ pub mod refusals;
 pub mod ring;
 pub mod topology;
 
+pub use capacity::{Capacity, DefaultLimit, MemoryLimit};
 pub use change::{Change, DirectiveEdit, Outcome, Refused, ShardChange, Step, Verdict};
 pub use council::{Configuration, Council, CouncilSettings, ProposeError, Transport};
 pub use directory::{Directory, Secret};

@@ -7,6 +7,7 @@
 //! 2. They lie in different zones; where there are fewer zones than copies, as evenly over zones as can be.
 //! 3. No node has more than 5 % over its fair share, in copies or in primaries. Where a node can
 //!    not have its share (it cannot hold two copies of a shard, its zone may hold no more), the others share that.
+//!    The fair share follows the node's [memory limit or weight](crate::capacity).
 //! 4. As little as possible moves. Copies are costly to move, primaries cheap where the next one has a copy already:
 //!    so copies are balanced first, and then primaries among the copies. A new copy goes where the
 //!    [ring](crate::ring) prefers it among the nodes that have room.
@@ -24,6 +25,7 @@ use std::{
 
 use crate::{
     balance::{self, Bounds, Claim, Loads},
+    capacity,
     ids::{NodeId, ShardId},
     ring::Ring,
     topology::{Node, NodeState, Shard, Topology},
@@ -109,7 +111,7 @@ impl<'a> Copies<'a> {
             let stays = takes(node) || (held.contains(id) && !gone.contains(id));
             stays && !node.draining && node.info.weight > 0
         };
-        let (holders, zone_sizes) = holders(topology.nodes.iter().filter(may_hold));
+        let (holders, zone_sizes) = holders(topology, topology.nodes.iter().filter(may_hold));
         let wanted = holders.len().min(1 + usize::from(topology.settings.replicas));
         let index = |id: NodeId| holders.binary_search_by_key(&id, |holder| holder.id).ok();
         let now: Vec<Vec<usize>> =
@@ -416,18 +418,23 @@ fn takes(node: &Node) -> bool {
 }
 
 /// The holders, and how many of them each zone has. A node without a zone is a zone of its own.
-fn holders<'n>(nodes: impl Iterator<Item = (&'n NodeId, &'n Node)>) -> (Vec<Holder>, Vec<usize>) {
+fn holders<'n>(
+    topology: &Topology,
+    nodes: impl Iterator<Item = (&'n NodeId, &'n Node)>,
+) -> (Vec<Holder>, Vec<usize>) {
+    let (ids, nodes): (Vec<NodeId>, Vec<&Node>) = nodes.unzip();
+    let weights = capacity::weights(&nodes, topology.default_limit);
     let mut names: BTreeMap<&str, usize> = BTreeMap::new();
     let mut sizes: Vec<usize> = Vec::new();
-    let holders = nodes
-        .map(|(id, node)| {
+    let holders = (ids.into_iter().zip(nodes).zip(weights))
+        .map(|((id, node), weight)| {
             let zone = match node.info.zone.as_str() {
                 "" => sizes.len(),
                 name => *names.entry(name).or_insert(sizes.len()),
             };
             sizes.resize(sizes.len().max(zone + 1), 0);
             sizes[zone] += 1;
-            Holder { id: *id, weight: node.info.weight, zone, alive: takes(node) }
+            Holder { id, weight, zone, alive: takes(node) }
         })
         .collect();
     (holders, sizes)

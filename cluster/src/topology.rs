@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    capacity::{Capacity, DefaultLimit},
     codec::{self, Since},
     events::Events,
     ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version},
@@ -39,6 +40,9 @@ pub struct Topology {
     /// What happened to the cluster.
     #[serde(with = "Since::<3>")]
     pub events: Events,
+    /// The memory limit of every node that has none of its own.
+    #[serde(with = "Since::<{ codec::CAPACITY }>")]
+    pub default_limit: DefaultLimit,
     /// The newest [format](crate::codec) that the cluster uses: every node reads it. A topology is written in this format,
     /// which is how it is kept.
     #[serde(skip, default = "codec::in_use")]
@@ -209,6 +213,9 @@ pub struct Node {
     pub draining: bool,
     /// Its incarnation is about to stop: it serves no shard that another node can serve, and keeps its copies.
     pub leaving: bool,
+    /// Its memory, as it last announced it; `None` before its first announcement.
+    #[serde(with = "Since::<{ codec::CAPACITY }>")]
+    pub capacity: Option<Capacity>,
 }
 
 /// Whether a node takes part.
@@ -240,9 +247,24 @@ pub struct Shard {
 }
 
 impl Topology {
-    /// Whether nodes of the release before this one may be in the cluster. What they lack is not used then.
+    /// Whether nodes of format 1 may be in the cluster. What they lack is not used then.
     pub fn is_mixed(&self) -> bool {
         self.format <= codec::RELEASED
+    }
+
+    /// Whether the cluster uses format 4, so that every node knows memory limits and events about memory.
+    pub fn uses_capacity(&self) -> bool {
+        self.format >= codec::CAPACITY
+    }
+
+    /// Whether nodes of any earlier release may be in the cluster.
+    pub fn is_upgrading(&self) -> bool {
+        self.format < codec::FORMAT
+    }
+
+    /// A node's `maxmemory` in bytes; 0 means no limit. `None` if the node has not announced its capacity.
+    pub fn maxmemory_of(&self, node: &NodeId) -> Option<u64> {
+        Some(self.nodes.get(node)?.capacity?.maxmemory(self.default_limit))
     }
 
     /// The number of the shard that a slot belongs to.

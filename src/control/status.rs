@@ -134,7 +134,7 @@ fn status(node: &Node, council: &Council) -> Status {
         shards_without_primary: without_primary(&topology),
         shards_short_of_copies: short_of_copies(&topology),
         moves_left: progress.moves_left + progress.switches_left + progress.drops_left,
-        mixed: topology.is_mixed(),
+        mixed: topology.is_upgrading(),
         nodes: nodes.collect(),
     }
 }

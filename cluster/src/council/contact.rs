@@ -67,9 +67,12 @@ pub async fn join(
     for address in addresses {
         let envelope = Envelope { cluster, request: Request::Join(info.clone()) };
         let mut answer = ask(codec::FORMAT, transport, None, address, &envelope, JOIN_LIMIT).await;
-        if matches!(answer, Err(NoAnswer::Rejected(Rejection::Unreadable(_)))) {
-            // It may be of the release before this one.
-            answer = ask(codec::RELEASED, transport, None, address, &envelope, JOIN_LIMIT).await;
+        // The node there may run an earlier release. It accepts no format older than that of its cluster.
+        for format in (codec::FIRST..codec::FORMAT).rev() {
+            if !matches!(answer, Err(NoAnswer::Rejected(Rejection::Unreadable(_)))) {
+                break;
+            }
+            answer = ask(format, transport, None, address, &envelope, JOIN_LIMIT).await;
         }
         let why = match answer {
             Ok(Answer::Joined(cluster, Ok(outcome))) => {

@@ -380,7 +380,7 @@ pub(super) mod tests {
     }
 
     fn entry_of(index: u64, change: Change) -> Record {
-        let payload = EntryPayload::Normal(Proposal { change, wall_ms: None });
+        let payload = EntryPayload::Normal(Proposal { change, wall_ms: None, cluster_format: 0 });
         Record::Entry(Entry::new(log_id(index), payload))
     }
 

@@ -64,7 +64,7 @@ impl Machine {
     }
 
     fn apply_change(&self, proposal: &Proposal) -> Result<Outcome, Refused> {
-        let Proposal { change, wall_ms } = proposal;
+        let Proposal { change, wall_ms, .. } = proposal;
         // This death was decided by the council of one configuration. If the log has a newer one by now, its voters may
         // have given the incarnation a lease.
         if let Change::End { by: Verdict::Council { term, index }, .. } = change

@@ -80,7 +80,7 @@ impl Council {
         let Ok(_permit) = self.under_way.try_acquire() else {
             return Err(ProposeError::Busy);
         };
-        let size = codec::encode(&change).len();
+        let size = codec::encode_in(codec::FORMAT, &change).len();
         if size > PROPOSAL_SIZE_LIMIT {
             return Err(ProposeError::TooLarge(size));
         }
@@ -135,8 +135,8 @@ impl Council {
             let is_first = matches!(change, Change::Found { .. });
             let format = if is_first { codec::FORMAT } else { change.format().max(self.log.format()) };
             let wall_ms = (format >= codec::TIMED).then(self.wall_ms);
-            let mut proposal = Proposal { change: change.clone(), wall_ms };
-            if format <= codec::RELEASED {
+            let mut proposal = Proposal { change: change.clone(), wall_ms, cluster_format: format };
+            if format < codec::FORMAT {
                 // What other nodes cannot read is not in this node's log either.
                 proposal = codec::decode(&codec::encode_in(format, &proposal)).unwrap_or(proposal);
             }

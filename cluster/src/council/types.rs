@@ -37,6 +37,9 @@ pub(super) struct Proposal {
     /// When the leader wrote it, in Unix milliseconds. Unknown for entries of format 2 and earlier.
     #[serde(with = "Since::<{ codec::TIMED }>")]
     pub(super) wall_ms: Option<u64>,
+    /// The format of the cluster when the leader wrote it; 0 for entries of format 3 and earlier.
+    #[serde(with = "Since::<{ codec::CAPACITY }>")]
+    pub(super) cluster_format: u8,
 }
 
 impl Proposal {
@@ -50,7 +53,7 @@ impl Proposal {
             None if has_tls => codec::FIRST + 1,
             None => codec::FIRST,
         };
-        self.change.format().max(least)
+        self.change.format().max(least).max(self.cluster_format)
     }
 }
 

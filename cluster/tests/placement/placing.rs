@@ -165,7 +165,7 @@ proptest! {
     #[test]
     fn every_node_wants_the_same(shards in shards(), replicas in 0..3u8, nodes in zoned()) {
         let cluster = Cluster::founded(shards, replicas, &nodes);
-        let received: Topology = codec::decode(&codec::encode(&cluster.topology)).unwrap();
+        let received: Topology = codec::decode(&codec::encode_in(codec::FORMAT, &cluster.topology)).unwrap();
         prop_assert_eq!(cluster.plan(), place(&received, &BTreeSet::new()));
     }
 

@@ -83,7 +83,13 @@ fn topology(nodes: usize, version: u64, owner: impl Fn(u16) -> Option<usize>) ->
             Address { host, client_port, cluster_port, admin_port, bus_port, tls_port, tls_cluster_port };
         let incarnation = Incarnation(1);
         let info = NodeInfo { id: id(node), incarnation, address, zone: String::new(), weight: 1 };
-        let node = ringfort_cluster::Node { info, state: NodeState::Alive, draining: false, leaving: false };
+        let node = ringfort_cluster::Node {
+            info,
+            state: NodeState::Alive,
+            draining: false,
+            leaving: false,
+            capacity: None,
+        };
         (node.info.id, node)
     };
     let shard = |shard: u16| ringfort_cluster::Shard {

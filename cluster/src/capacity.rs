@@ -1,0 +1,146 @@
+//! The memory limits of the nodes, and the weights that [placement](crate::placement) derives from them.
+//!
+//! Each node announces a [`Capacity`]. A node without a limit of its own takes the cluster's [`DefaultLimit`]. The server
+//! and placement both call [`Capacity::maxmemory`], so they agree on every limit, and one change of the default changes
+//! all limits in the same version of the topology.
+//!
+//! A node's share follows its limit only if every node that holds data has a limit and none was given a weight. Otherwise
+//! the weights count.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ids::Version, topology::Node};
+
+/// The weight of the node with the largest limit. It is a power of two, so that equal limits give the same ring and the
+/// same shares as equal weights.
+const LARGEST_WEIGHT: u32 = 1 << 31;
+
+/// A limit that is smaller than another by at most this part counts as equal to it. Machines of one type report slightly
+/// different amounts of memory, which is no reason to move shards.
+const NEARLY_EQUAL: u64 = 50;
+
+/// A value of `maxmemory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemoryLimit {
+    /// A number of bytes; 0 means no limit.
+    Bytes(u64),
+    /// A percentage of the memory that the machine or the control group has.
+    Percent(u8),
+}
+
+impl MemoryLimit {
+    /// No limit.
+    pub const NONE: Self = Self::Bytes(0);
+
+    /// The limit in bytes for a process that may use `memory` bytes.
+    pub fn bytes(self, memory: u64) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::Percent(percent) => memory.saturating_mul(percent.into()) / 100,
+        }
+    }
+}
+
+impl Default for MemoryLimit {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
+
+/// Writes the limit in the syntax of the configuration file.
+impl fmt::Display for MemoryLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bytes(bytes) => write!(f, "{bytes}"),
+            Self::Percent(percent) => write!(f, "{percent}%"),
+        }
+    }
+}
+
+/// The limit of every node that has none of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DefaultLimit {
+    /// The limit. Each node resolves a percentage against its own memory.
+    pub limit: MemoryLimit,
+    /// The version of the topology that set it; 0 if it was never set.
+    pub since: Version,
+}
+
+/// The memory of a node, as the node announces it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capacity {
+    /// The node's own limit.
+    pub limit: MemoryLimit,
+    /// The node ignores a default limit that was set up to this version, because its own limit was set later. This matters
+    /// only if its own limit is 0.
+    pub overrides: Version,
+    /// Bytes of memory that its machine or control group has.
+    pub memory: u64,
+    /// Whether an operator gave the node its weight, even the default one.
+    pub has_weight: bool,
+}
+
+impl Capacity {
+    /// The node's limit in bytes; 0 means no limit.
+    pub fn maxmemory(&self, default: DefaultLimit) -> u64 {
+        let inherits = self.limit == MemoryLimit::NONE && default.since > self.overrides;
+        if inherits { default.limit } else { self.limit }.bytes(self.memory)
+    }
+}
+
+/// The weights by which these nodes share the shards, in their order. All of the nodes must have a weight above 0.
+pub(crate) fn weights(nodes: &[&Node], default: DefaultLimit) -> Vec<u32> {
+    let limit = |node: &Node| node.capacity.map(|capacity| capacity.maxmemory(default));
+    let has_weight =
+        |node: &&Node| node.info.weight != 1 || node.capacity.is_some_and(|capacity| capacity.has_weight);
+    match nodes.iter().filter_map(|node| limit(node)).min() {
+        Some(smallest) if smallest > 0 && !nodes.iter().any(has_weight) => {
+            // A node announces its capacity just after it has joined. Falling back to equal weights for that moment would
+            // start moves between all other nodes.
+            in_proportion(&Vec::from_iter(nodes.iter().map(|node| limit(node).unwrap_or(smallest))))
+        }
+        _ => nodes.iter().map(|node| node.info.weight).collect(),
+    }
+}
+
+/// Weights in proportion to limits above 0. Nearly equal limits get equal weights.
+fn in_proportion(limits: &[u64]) -> Vec<u32> {
+    // The largest limit of each group of nearly equal ones, in descending order.
+    let mut groups = limits.to_vec();
+    groups.sort_unstable_by(|a, b| b.cmp(a));
+    groups.dedup_by(|smaller, larger| *larger - *smaller <= *larger / NEARLY_EQUAL);
+    let weight = |limit: &u64| {
+        let group = groups[groups.partition_point(|group| group >= limit) - 1];
+        let weight = u128::from(group) * u128::from(LARGEST_WEIGHT) / u128::from(groups[0]);
+        (weight as u32).max(1)
+    };
+    limits.iter().map(weight).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_a_limit_takes_a_default_that_is_newer_than_its_own_setting() {
+        let default = DefaultLimit { limit: MemoryLimit::Percent(75), since: Version(5) };
+        let maxmemory = |limit, overrides| {
+            let overrides = Version(overrides);
+            Capacity { limit, overrides, memory: 1_000, has_weight: false }.maxmemory(default)
+        };
+        assert_eq!(maxmemory(MemoryLimit::NONE, 4), 750);
+        assert_eq!(maxmemory(MemoryLimit::NONE, 5), 0);
+        assert_eq!(maxmemory(MemoryLimit::Bytes(20), 0), 20);
+        assert_eq!(maxmemory(MemoryLimit::Percent(10), 0), 100);
+    }
+
+    #[test]
+    fn weights_are_in_proportion_to_limits_and_never_0() {
+        let whole = LARGEST_WEIGHT;
+        assert_eq!(in_proportion(&[7, 7]), [whole; 2]);
+        assert_eq!(in_proportion(&[495, 1_000, 980, 500]), [whole / 2, whole, whole, whole / 2]);
+        assert_eq!(in_proportion(&[1, u64::MAX]), [1, whole]);
+    }
+}
