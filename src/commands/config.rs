@@ -105,6 +105,7 @@ pub fn change(node: &Node, pairs: &[(&str, &str)]) -> Result<(), CommandError> {
         node.users.renew(|sources| sources.set_password(password));
     }
     node.shorten_logs();
+    node.review_memory();
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("loglevel")) {
         // Even if the level is unchanged, because the admin port may have set another filter.
         let level = node.config.load().loglevel;

@@ -45,6 +45,7 @@ pub fn adopt_settings(node: &Node, topology: &Topology) {
     node.config.adopt(&topology.directives.0, &topology.slot_rule.in_force);
     let other_users = access::adopt(node, &topology.directives.0);
     node.shorten_logs();
+    node.review_memory();
     if node.topology.load().is_alive(node.member()) {
         return;
     }

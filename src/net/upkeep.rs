@@ -9,10 +9,7 @@ use std::{rc::Rc, time::Duration};
 use ringfort_cluster::ShardId;
 
 use super::EventLoop;
-use crate::{
-    node::memory,
-    runtime::{tasks, ticks},
-};
+use crate::runtime::{tasks, ticks};
 
 /// How often shards are asked whether keys have expired.
 const EXPIRE: Duration = Duration::from_millis(100);
@@ -73,11 +70,15 @@ impl EventLoop {
         next
     }
 
-    /// Goes on with evictions that commands had to leave off, and notices a limit that was lowered.
+    /// Goes on with evictions that commands had to leave off, evicts for the nodes of replicas, and notices a limit that was lowered.
     async fn evict_forever(self: Rc<Self>) {
         loop {
             // Woken or not, memory is looked at.
-            let _ = tokio::time::timeout_at(ticks::next(MEASURE), self.over_limit.notified()).await;
+            tokio::select! {
+                () = self.over_limit.notified() => {}
+                () = self.node.memory.pressure.work.notified() => {}
+                () = ticks::tick(MEASURE) => {}
+            }
             loop {
                 let more = self.with_router(|router| {
                     router.turn();
@@ -112,15 +113,16 @@ impl EventLoop {
         loop {
             ticks::tick(MEASURE).await;
             let settings = self.node.config.load();
-            self.node.store.set_log_budget(memory::log_budget(&settings));
+            self.node.store.set_log_budget(self.node.memory.room_for_logs(&self.node.store, &settings));
             self.node.store.trim_logs();
-            self.node.measure_memory();
+            self.node.memory.record(&self.node.store, self.node.clients.buffered());
             let used = self.node.memory.used(&self.node.store);
             self.node.memory.allowance().refresh(used, self.node.clients.buffered(), settings.maxmemory);
             let limit = self.node.memory.limit(&settings);
             self.node.store.admission.note(self.node.clock.wall_ms());
             self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, limit));
-            self.node.memory.watch(&self.node.store, &settings);
+            self.node.memory.watch(&self.node.store, &settings, self.node.clock.boot());
+            self.node.review_memory();
             let is_short = self.node.memory.is_short(&self.node.store, limit);
             self.node.store.set_short(is_short, settings.policy);
         }

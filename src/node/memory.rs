@@ -1,29 +1,45 @@
 //! How much memory the node uses: the allocator's figures, kept up to date by the store's own account.
 //!
-//! `maxmemory` limits the bytes that are really allocated for entries, tables, logs and connections. The allocator
-//! knows them, but asking it takes tens of microseconds, so one loop asks it a few times a second. In between, changes
-//! of the store's account are added to the last answer. Where the allocator is not jemalloc (in tests), only the
-//! account counts.
+//! `maxmemory` limits the bytes that are really allocated: entries, tables, logs, full syncs under way, and removed values
+//! that wait to be freed. The allocator knows them, but asking it takes tens of microseconds, so one loop asks it a few
+//! times a second. In between, changes of the store's account are added to the last answer. Where the allocator is not
+//! jemalloc (in tests), only the account counts.
 //!
-//! Three things do not count as memory in use. What the node took before it had any data (tables of libraries, the
-//! council): the limit is one for data. Freed memory in the caches of threads: it is overhead, as fragmentation is. And
-//! removed values that a thread is about to drop: evicting keys for them would be in vain. [`Memory::startup`] and
-//! [`Allocator`] report the first two.
+//! Three things do not count. What the node took before it had any data: the limit is one for data. Freed memory in the
+//! caches of threads: it is overhead, as fragmentation is. And the buffers of clients, which have a budget of their own.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
 use crate::{
     config::Settings,
     node::{
         allocator::{Allocator, is_jemalloc, measure, return_pages_soon},
         allowance::Allowance,
+        overhead::{Measurement, Overhead},
+        pressure::Pressure,
     },
-    store::{Policy, Store},
+    runtime::lock::lock,
+    store::{Access, Rules, Store},
 };
 
 /// The logs of all shards together take at most one byte in this many of `maxmemory`, even if their own budget is
-/// larger: otherwise a node with a small limit would evict its data for them.
+/// larger.
 const LOG_SHARE: u64 = 8;
+
+/// They give way to entries, down to one byte in this many.
+const LOG_SHARE_WHEN_FULL: u64 = 64;
+
+/// Memory is short if less than one byte in this many of the limit is free.
+const SHORT_SHARE: u64 = 16;
+
+/// The slack of a node without replication: so many bytes, and one byte in so many of the limit.
+const SLACK: (u64, u64) = (128 << 10, 512);
+
+/// The slack of a node that replicates, where evictions take a round trip.
+const REPLICATED_SLACK: (u64, u64) = (768 << 10, 100);
 
 /// Bytes that the logs of all shards may take together.
 pub fn log_budget(settings: &Settings) -> usize {
@@ -33,9 +49,63 @@ pub fn log_budget(settings: &Settings) -> usize {
     }
 }
 
+/// The rules by which keys are evicted under these settings, at this time in Unix milliseconds.
+pub fn rules(store: &Store, settings: &Settings, now: u64) -> Rules {
+    let access = Access {
+        now,
+        lfu: settings.policy.is_lfu(),
+        turn: settings.policy.is_s3fifo().then(|| store.admission.now()),
+        log_factor: settings.lfu_log_factor,
+        decay_minutes: settings.lfu_decay_time,
+        ..Access::default()
+    };
+    Rules { policy: settings.policy, samples: settings.maxmemory_samples as usize, access }
+}
+
+/// A node's memory against its limit, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Gauge {
+    /// The limit; `u64::MAX` if there is none.
+    pub limit: u64,
+    /// All that is in use.
+    pub used: u64,
+    /// The part of it that stays in use unless keys are removed. The rest is about to be freed: removed values, and
+    /// records of the logs that give way. Writes may wait for that, but no key is evicted for it.
+    pub kept: u64,
+    /// By how much the limit may be passed while keys are evicted.
+    pub slack: u64,
+    /// The use above which no write runs: limit and slack. After the limit was lowered, the ceiling follows the use down,
+    /// so that writes go on meanwhile.
+    pub ceiling: u64,
+}
+
+impl Gauge {
+    /// Bytes that have to be evicted.
+    pub fn excess(&self) -> u64 {
+        self.kept.saturating_sub(self.limit)
+    }
+
+    /// Bytes up to the ceiling.
+    pub fn room(&self) -> u64 {
+        self.ceiling.saturating_sub(self.used)
+    }
+
+    /// Whether writes have to wait.
+    pub fn is_above_ceiling(&self) -> bool {
+        self.used > self.ceiling
+    }
+
+    /// Whether the use is so close to the limit that new keys displace old ones.
+    pub fn is_at_limit(&self) -> bool {
+        self.kept + (self.slack / 2).min(self.limit / SHORT_SHARE) > self.limit
+    }
+}
+
 /// The memory of a node.
 #[derive(Debug)]
 pub struct Memory {
+    /// How the limit is shared with the primaries of this node's replicas.
+    pub pressure: Pressure,
     /// What the machine or the control group allows.
     allowance: Allowance,
     /// Whether jemalloc is the allocator.
@@ -43,7 +113,10 @@ pub struct Memory {
     /// Bytes that were in use before the node had any data.
     startup: u64,
     /// Bytes in use beyond the store's account, when the allocator was last asked.
-    beyond: AtomicI64,
+    beyond: AtomicU64,
+    overhead: Mutex<Overhead>,
+    /// The latest [`Gauge::ceiling`].
+    ceiling: AtomicU64,
     allocated: AtomicU64,
     active: AtomicU64,
     resident: AtomicU64,
@@ -61,10 +134,13 @@ impl Memory {
         }
         let at_start = if is_measured { measure() } else { None };
         Self {
+            pressure: Pressure::default(),
             allowance: Allowance::new(),
             is_measured,
             startup: at_start.map_or(0, |(allocator, caches)| allocator.allocated.saturating_sub(caches)),
-            beyond: AtomicI64::new(0),
+            beyond: AtomicU64::new(0),
+            overhead: Mutex::default(),
+            ceiling: AtomicU64::new(u64::MAX),
             allocated: AtomicU64::new(0),
             active: AtomicU64::new(0),
             resident: AtomicU64::new(0),
@@ -75,20 +151,29 @@ impl Memory {
 
     /// Asks the allocator. Takes tens of microseconds. `buffered` is what the buffers of clients take: it does not count.
     pub fn refresh(&self, store: &Store, buffered: u64) {
+        self.measure(store, buffered);
+    }
+
+    /// Does what [`Memory::refresh`] does, and remembers the result. Call it every 50 ms.
+    pub fn record(&self, store: &Store, buffered: u64) {
+        let measurement = self.measure(store, buffered);
+        lock(&self.overhead).record(measurement);
+    }
+
+    fn measure(&self, store: &Store, buffered: u64) -> Measurement {
         let account = account(store);
         let now = if self.is_measured { measure() } else { None };
         let (allocator, caches) =
             now.unwrap_or((Allocator { allocated: account, active: account, resident: account }, 0));
-        let used = if now.is_some() {
-            allocator.allocated.saturating_sub(self.startup + caches + buffered + store.dropping() as u64)
-        } else {
-            account
-        };
-        self.beyond.store(used as i64 - account as i64, Relaxed);
+        let overhead = allocator.allocated.saturating_sub(self.startup + caches + buffered + account);
+        let measurement = Measurement { overhead, entries: store.used() as u64 };
+        let beyond = lock(&self.overhead).lasting(measurement);
+        self.beyond.store(beyond, Relaxed);
         self.allocated.store(allocator.allocated, Relaxed);
         self.active.store(allocator.active, Relaxed);
         self.resident.store(allocator.resident, Relaxed);
-        self.peak.fetch_max(used, Relaxed);
+        self.peak.fetch_max(account + beyond, Relaxed);
+        measurement
     }
 
     /// What the machine or the control group allows this node.
@@ -102,9 +187,34 @@ impl Memory {
     }
 
     /// Bytes in use: what `maxmemory` limits.
+    #[inline]
     pub fn used(&self, store: &Store) -> u64 {
-        let used = account(store) as i64 + self.beyond.load(Relaxed);
-        u64::try_from(used).unwrap_or(0)
+        account(store) + self.beyond.load(Relaxed)
+    }
+
+    /// The present use against the limit.
+    pub fn gauge(&self, store: &Store, settings: &Settings) -> Gauge {
+        let limit = Some(self.limit(settings)).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        let (logs, base) = (store.log_bytes() as u64, store.used() as u64 + self.beyond.load(Relaxed));
+        let kept = base + logs.min(limit / LOG_SHARE_WHEN_FULL);
+        let used = base + logs + store.dropping() as u64;
+        let replicates = store.used_by_copies() > 0 || !store.quotas.all().is_empty();
+        let (bytes, share) = if replicates { REPLICATED_SLACK } else { SLACK };
+        let slack = bytes + limit / share;
+        let before = self.ceiling.load(Relaxed);
+        let ceiling = before.min(used + slack / 4).max(limit.saturating_add(slack));
+        if ceiling != before {
+            self.ceiling.store(ceiling, Relaxed);
+        }
+        Gauge { limit, used, kept, slack, ceiling }
+    }
+
+    /// Bytes that the logs of all shards may take now: [`log_budget`], as far as entries leave room for it.
+    pub fn room_for_logs(&self, store: &Store, settings: &Settings) -> usize {
+        let Gauge { limit, .. } = self.gauge(store, settings);
+        let free =
+            (limit - limit / SHORT_SHARE).saturating_sub(store.used() as u64 + self.beyond.load(Relaxed));
+        log_budget(settings).min(usize::try_from(free.max(limit / LOG_SHARE_WHEN_FULL)).unwrap_or(usize::MAX))
     }
 
     /// Bytes that entries may take under this limit on the node's memory; `None` if the limit is 0, which means none.
@@ -115,7 +225,7 @@ impl Memory {
 
     /// Whether at least 15/16 of this limit is in use. A limit of 0 means none.
     pub fn is_short(&self, store: &Store, limit: u64) -> bool {
-        limit > 0 && self.used(store) >= limit - limit / 16
+        limit > 0 && self.used(store) >= limit - limit / SHORT_SHARE
     }
 
     /// Bytes that the node took before it had any data: no part of [`Memory::used`].
@@ -142,18 +252,16 @@ impl Memory {
         if self.is_measured { "jemalloc" } else { "system" }
     }
 
-    /// Whether memory is over its limit and this node has nothing to evict: what is left are copies of shards whose
-    /// primaries are other nodes.
+    /// Whether memory is over its limit, nothing can be evicted, and replicas of other nodes' shards take a part of it.
     pub fn is_crowded_by_copies(&self) -> bool {
         self.crowded_by_copies.load(Relaxed)
     }
 
     /// Checks whether copies crowd the node, and logs a warning when they begin to.
-    pub fn watch(&self, store: &Store, settings: &Settings) {
-        let (used, limit, copies) = (self.used(store), settings.maxmemory, store.used_by_copies());
-        let may_evict =
-            settings.policy != Policy::NoEviction && store.has_evictable(settings.policy.is_volatile());
-        let crowded = limit > 0 && used > limit && copies > 0 && !may_evict;
+    pub fn watch(&self, store: &Store, settings: &Settings, now: u64) {
+        let (gauge, copies) = (self.gauge(store, settings), store.used_by_copies());
+        let Gauge { used, limit, .. } = gauge;
+        let crowded = copies > 0 && self.pressure.is_full(store, settings.policy, &gauge, now);
         if crowded && !self.crowded_by_copies.load(Relaxed) {
             tracing::warn!(
                 used,
@@ -167,9 +275,10 @@ impl Memory {
     }
 }
 
-/// The store's own account: the bytes of entries and logs.
+/// The store's own account: the bytes of entries, logs, and removed values that are not freed yet.
+#[inline]
 fn account(store: &Store) -> u64 {
-    (store.used() + store.log_bytes()) as u64
+    (store.used() + store.log_bytes() + store.dropping()) as u64
 }
 
 #[cfg(test)]
@@ -177,7 +286,7 @@ mod tests {
     use ringfort_cluster::ShardId;
 
     use super::*;
-    use crate::store::{Db, Key, Locked, Role};
+    use crate::store::{Db, Key, Locked, Policy, Role};
 
     fn put(store: &Store, role: Role, key: &str) {
         let key = Key::new(key.as_bytes(), 0);
@@ -214,8 +323,8 @@ mod tests {
         assert_eq!(memory.used(&store), 5_000);
         put(&store, Role::Primary, "k");
         assert_eq!(memory.used(&store), 5_000 + store.used() as u64);
-        memory.beyond.store(-1 << 40, Relaxed);
-        assert_eq!(memory.used(&store), 0, "never below nothing");
+        memory.refresh(&store, 1 << 40);
+        assert_eq!(memory.used(&store), store.used() as u64, "never below the account");
     }
 
     #[test]
@@ -236,13 +345,39 @@ mod tests {
         let (memory, store) = (Memory::new(), Store::new(1, 0));
         let settings = Settings { maxmemory: 1_000, policy: Policy::AllKeysLru, ..Settings::default() };
         put(&store, Role::Primary, "k");
-        memory.watch(&store, &settings);
+        memory.watch(&store, &settings, 0);
         assert!(!memory.is_crowded_by_copies(), "there is a key to give up");
         put(&store, Role::Replica, "l");
-        memory.watch(&store, &settings);
+        memory.watch(&store, &settings, 0);
+        assert!(!memory.is_crowded_by_copies(), "the primary may be about to connect");
+        memory.watch(&store, &settings, 10_000_000_000);
         assert!(memory.is_crowded_by_copies());
-        memory.watch(&store, &Settings { maxmemory: 1 << 20, ..settings });
+        memory.watch(&store, &Settings { maxmemory: 1 << 20, ..settings }, 10_000_000_000);
         assert!(!memory.is_crowded_by_copies());
+    }
+
+    #[test]
+    fn logs_give_way_to_entries() {
+        let (memory, store) = (Memory::new(), Store::new(1, 0));
+        let settings = Settings { maxmemory: 64_000, ..Settings::default() };
+        let room = |beyond| {
+            memory.beyond.store(beyond, Relaxed);
+            memory.room_for_logs(&store, &settings)
+        };
+        assert_eq!([0, 52_000, 56_000, 64_000].map(room), [8_000, 8_000, 4_000, 1_000]);
+    }
+
+    #[test]
+    fn after_the_limit_was_lowered_the_ceiling_follows_the_use_down() {
+        let (memory, store) = (Memory::new(), Store::new(1, 0));
+        let is_above = |megabytes: u64, limit: u64| {
+            memory.beyond.store(megabytes << 20, Relaxed);
+            let settings = Settings { maxmemory: limit << 20, ..Settings::default() };
+            memory.gauge(&store, &settings).is_above_ceiling()
+        };
+        assert!(!is_above(100, 100) && is_above(101, 100));
+        assert!(!is_above(100, 10) && !is_above(50, 10) && is_above(51, 10));
+        assert!(!is_above(5, 10) && !is_above(10, 10) && is_above(11, 10));
     }
 
     #[test]

@@ -28,6 +28,8 @@ use crate::{
 pub mod allocator;
 pub mod allowance;
 pub mod memory;
+mod overhead;
+pub mod pressure;
 pub mod snapshots;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -116,6 +118,13 @@ impl Node {
     /// Asks the allocator how much memory is in use.
     pub fn measure_memory(&self) {
         self.memory.refresh(&self.store, self.clients.buffered());
+    }
+
+    /// Acts on the present use of memory, and on changed settings: see [`pressure::Pressure::review`].
+    pub fn review_memory(&self) {
+        let settings = self.config.load();
+        let gauge = self.memory.gauge(&self.store, &settings);
+        self.memory.pressure.review(&self.store, settings.policy, &gauge, self.clock.boot());
     }
 
     /// The server that the cluster follows, and how far it is.

@@ -52,6 +52,12 @@ pub fn go_on(shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
     Some((records, is_complete))
 }
 
+/// Takes the effects that wait for the copy for `to`, and visits no more keys.
+pub fn take_backlog(shard: &mut Shard, to: Member) -> Vec<u8> {
+    let copy = shard.core.copies.0.iter_mut().find(|copy| copy.to == to && !copy.overrun);
+    copy.map(|copy| std::mem::take(&mut copy.backlog)).unwrap_or_default()
+}
+
 /// Goes on with a copy, and appends to `records` what the replica is to apply. Returns whether the copy is complete.
 fn step(shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) -> bool {
     step_by(SLICE, shard, copy, records)

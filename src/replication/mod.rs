@@ -9,6 +9,7 @@
 //! order; a replica follows only the highest epoch it has seen; an unfinished copy cannot become primary.
 
 pub mod apply;
+mod budgets;
 pub mod copying;
 mod feeding;
 pub mod handoff;
@@ -21,12 +22,14 @@ pub mod wire;
 use std::{cell::RefCell, collections::BTreeMap, io, rc::Rc, sync::Arc, time::Duration};
 
 use ringfort_cluster::{Member, NodeId, ShardChange, Version};
+use smallvec::SmallVec;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
 };
 
 use self::{
+    budgets::Grantor,
     handoff::Handoff,
     pace::Pace,
     sink::{Received, Sink},
@@ -35,7 +38,7 @@ use self::{
 use crate::{
     bus::{Bus, Purpose, Stream},
     node::Node,
-    runtime::{outgoing, tasks, ticks},
+    runtime::{outgoing::Outgoing, tasks, ticks},
     tls::Detached,
 };
 
@@ -122,7 +125,11 @@ impl Driver {
         loop {
             tokio::select! {
                 () = grown.notified() => self.pump(),
-                _ = look.tick() => self.look(),
+                _ = look.tick() => {
+                    self.pump();
+                    self.free_idle_buffers();
+                    self.look();
+                }
                 changed = topology.changed() => {
                     if changed.is_err() {
                         return;
@@ -136,15 +143,30 @@ impl Driver {
         }
     }
 
-    /// Sends new records of the logs to the replicas.
+    /// Sends new records of the logs to the replicas, and behind them the reports that are due.
     fn pump(&self) {
+        let (links, outlets) = (self.links.borrow(), self.outlets.borrow());
+        let all = || links.values().chain(&*outlets);
+        let usages: SmallVec<[_; 8]> = all().map(|link| link.source.borrow().as_ref()?.usage_due()).collect();
         let grown = self.node.store.grown.take();
-        for link in self.links.borrow().values().chain(&*self.outlets.borrow()) {
+        for (link, usage) in all().zip(usages) {
             if let Some(source) = &mut *link.source.borrow_mut() {
                 grown.iter().for_each(|shard| source.pump(*shard));
+                if let Some(usage) = usage.filter(|_| source.usage_due().is_some()) {
+                    source.report(usage);
+                }
                 if !source.out.is_empty() || source.has_passed_over() {
                     link.wake.notify_one();
                 }
+            }
+        }
+    }
+
+    /// Frees the buffers of links that have nothing to send: they count for the node's memory limit.
+    fn free_idle_buffers(&self) {
+        for link in self.links.borrow().values() {
+            if let Some(source) = link.source.borrow_mut().as_mut().filter(|source| source.out.is_empty()) {
+                source.out = Outgoing::default();
             }
         }
     }
@@ -270,7 +292,7 @@ impl Driver {
                     }
                 }
             }
-            outgoing::take_off(&mut input, used);
+            take_off(&mut input, used);
             let began = Instant::now();
             let has_rested = began >= rested;
             copies = greeted && source.go_on(&topology, has_rested);
@@ -280,12 +302,21 @@ impl Driver {
             }
             passed_over = source.has_passed_over();
             source.out.send(|bytes| stream.try_write(bytes))?;
+            let (sends_more, has_report) = (source.can_send_more(), source.usage_due().is_some());
             drop(slot);
+            if has_report {
+                self.pump();
+            }
             if acks {
                 self.node.note_acks();
                 if self.handoff.borrow().is_sealing() {
                     self.look();
                 }
+            }
+            if sends_more {
+                // A replica that takes everything at once would keep all else on this loop waiting.
+                tokio::task::yield_now().await;
+                link.wake.notify_one();
             }
         }
         Ok(())
@@ -312,7 +343,8 @@ impl Driver {
 async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detached) -> io::Result<()> {
     let stream = Stream::new(stream.attach()?);
     let me = node.member();
-    let mut sink = Sink::new(node);
+    let mut sink = Sink::new(Arc::clone(&node));
+    let (mut grantor, budget_due) = (None, Arc::new(Notify::new()));
     wire::put_hello(sink.out.tail(), me);
     let mut input = Vec::new();
     // The next message is for a shard that is locked. Nothing more is read until the shard has taken it.
@@ -327,6 +359,7 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
             }
             ready = stream.writable(), if !sink.out.is_empty() => ready?,
             () = tokio::time::sleep(BUSY_PAUSE), if is_held_up => {}
+            () = budget_due.notified() => {}
             () = rest(rests_until), if rests_until.is_some() => rests_until = None,
         }
         is_held_up = false;
@@ -339,8 +372,23 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
                 looked_at = used + sink.look_ahead(&input[used..]);
             }
             let copied_from = (message.kind == wire::Kind::CopyRecords).then(Instant::now);
-            let greets = wire::hello(&message).is_some();
-            let received = if greets { Received::Taken } else { sink.receive(&message) };
+            let received = match (message.kind, &grantor) {
+                (wire::Kind::Hello, None) if wire::hello(&message).is_some() => {
+                    if wire::takes_budgets(&message) {
+                        let new = grantor.insert(Grantor::new(Arc::clone(&node), Arc::clone(&budget_due)));
+                        // The primary must have its quota before it hears of any shard.
+                        new.update(sink.out.tail());
+                    }
+                    Received::Taken
+                }
+                (wire::Kind::Usage, Some(grantor)) => {
+                    wire::usage(&message).map_or(Received::Nonsense, |usage| {
+                        grantor.receive(usage);
+                        Received::Taken
+                    })
+                }
+                _ => sink.receive(&message),
+            };
             match received {
                 Received::Taken => used += len,
                 Received::Later => {
@@ -354,8 +402,11 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
                 rests_until = Some(pace.next_step(Instant::now(), std::mem::take(&mut worked)));
             }
         }
-        outgoing::take_off(&mut input, used);
+        take_off(&mut input, used);
         sink.acknowledge();
+        if let Some(grantor) = &grantor {
+            grantor.update(sink.out.tail());
+        }
         sink.out.send(|bytes| stream.try_write(bytes))?;
         // A primary that never pauses would keep everything else on this loop waiting.
         tokio::task::yield_now().await;
@@ -366,6 +417,18 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
 async fn rest(until: Option<Instant>) {
     if let Some(until) = until {
         tokio::time::sleep_until(until).await;
+    }
+}
+
+/// Removes the messages that were handled from the input, and sizes it for the one that is incomplete: doubling would take
+/// twice the memory of a large value, and keep it.
+fn take_off(input: &mut Vec<u8>, bytes: usize) {
+    input.drain(..bytes);
+    let needed = wire::length(input).unwrap_or(0).max(input.len());
+    if input.capacity() > needed + 4 * READ_BUFFER {
+        input.shrink_to(needed + READ_BUFFER);
+    } else if needed > input.capacity() {
+        input.reserve_exact(needed + READ_BUFFER - input.len());
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, atomic::Ordering};
 use ringfort_cluster::{Epoch, Offset, ShardId, Topology, Version};
 
 use crate::{
-    node::{Node, memory, snapshots::Load},
+    node::{Node, snapshots::Load},
     store::{Access, Db, Locked, Role, Shard, slot_rules::Rules},
 };
 
@@ -61,10 +61,10 @@ pub fn adopt_some(
 /// How many bytes the log of each shard may take: none if nobody follows it.
 fn log_limit(node: &Node, topology: &Topology) -> usize {
     let has_replicas = topology.nodes.len() > 1 && topology.settings.replicas > 0;
-    let budget = memory::log_budget(&node.config.load());
+    let budget = node.memory.room_for_logs(&node.store, &node.config.load());
     node.store.set_log_budget(budget);
     let is_followed = has_replicas || node.outlets.load(Ordering::Acquire) > 0;
-    if is_followed { budget / topology.shards.len() } else { 0 }
+    if is_followed { (budget / topology.shards.len()).max(1) } else { 0 }
 }
 
 /// Keeps logs from now on if somebody follows them, and none otherwise. Returns `false` if other threads had shards locked,
@@ -151,6 +151,10 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
     shard.core.epoch = agreed.epoch;
     shard.core.role = Role::Primary;
     shard.core.leads_since = version;
+    // Writes may come before the replicas have connected.
+    for replica in agreed.in_sync.iter().filter(|member| member.node != node.id) {
+        shard.core.log.add_reader(*replica, agreed.began_at());
+    }
     if let Some(table) = &mut shard.core.transactions {
         table.drop_reads();
         node.store.in_transactions.add(shard.core.id);
@@ -163,6 +167,7 @@ fn follow(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, vers
     if matches!(shard.core.role, Role::Primary | Role::Sealed) {
         shard.core.role = Role::Replica;
         shard.core.copies.0.clear();
+        shard.core.log.remove_readers();
     }
     // If the topology names an earlier incarnation of this node, nobody serves the shard elsewhere, and this process
     // keeps its copy.

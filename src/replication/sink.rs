@@ -153,7 +153,14 @@ impl Sink {
                 self.deny(message.shard, message.epoch);
             }
             Kind::CopyRecords => {}
-            Kind::Hello | Kind::Have | Kind::HaveNothing | Kind::Ack | Kind::Refuse | Kind::Skip => {
+            Kind::Hello
+            | Kind::Have
+            | Kind::HaveNothing
+            | Kind::Ack
+            | Kind::Refuse
+            | Kind::Skip
+            | Kind::Budget
+            | Kind::Usage => {
                 return Received::Nonsense;
             }
         }

@@ -15,20 +15,21 @@ use std::{
 use ringfort_cluster::{Epoch, Member, Offset, ShardId, Topology, Version};
 
 use super::{
+    budgets::Reporter,
     copying,
-    wire::{HEAD, Kind, Message, put, put_pieces},
+    wire::{self, HEAD, Kind, Message, put, put_pieces},
 };
 use crate::{
     node::Node,
     runtime::outgoing::Outgoing,
-    store::{Role, Shard, log},
+    store::{Role, Shard, log, quota::Usage},
 };
 
 /// How many bytes may wait to be sent to one node. Beyond that, logs and copies are not read any further.
-pub const OUT_LIMIT: usize = 4 << 20;
+pub const OUT_LIMIT: usize = 256 << 10;
 
 /// About how many bytes of records one message has.
-const BATCH: usize = 256 << 10;
+const BATCH: usize = 64 << 10;
 
 /// The same for a copy: little enough that the replica's clients do not wait for it.
 const COPY_BATCH: usize = 16 << 10;
@@ -53,6 +54,10 @@ pub struct Source {
     stale: Stale,
     /// Whether a shard was passed over, because it was locked, since [`Source::go_on`] was last called.
     passed_over: bool,
+    /// Whether the last [`Source::go_on`] left records unsent because too many bytes waited.
+    ran_out_of_room: bool,
+    /// The account of the replica's memory, once the replica has sent a budget.
+    reporter: Option<Reporter>,
 }
 
 /// Shards that still have notes about a replica from an earlier connection, or from before the replica left the shard.
@@ -101,6 +106,8 @@ impl Source {
             unheard,
             stale,
             passed_over,
+            ran_out_of_room: false,
+            reporter: None,
         }
     }
 
@@ -166,6 +173,12 @@ impl Source {
 
     /// Handles a message from the replica. Returns `false` if it makes no sense.
     pub fn receive(&mut self, message: &Message<'_>, topology: &Topology) -> bool {
+        if message.kind == Kind::Budget {
+            let new = || Reporter::new(Arc::clone(&self.node), self.to);
+            return wire::budget(message)
+                .map(|budget| self.reporter.get_or_insert_with(new).receive(budget))
+                .is_some();
+        }
         let Some(follower) = self.followers.get(&message.shard) else { return true };
         let (id, offset) = (message.shard, message.offset);
         match message.kind {
@@ -206,17 +219,16 @@ impl Source {
             Some((Kind::Have, theirs, offset)) if state == State::Asked => {
                 let continues = topology.shard(id).continues(theirs, offset);
                 let kept = shard.core.log.start() <= offset;
-                drop(shard);
                 if continues && kept {
-                    self.follow(id, offset);
+                    self.follow(shard, offset);
                 } else {
+                    drop(shard);
                     self.copy(id);
                 }
             }
             Some((Kind::Skip, ..)) if state == State::Asked => {
                 let end = shard.core.log.end();
-                drop(shard);
-                self.follow(id, end);
+                self.follow(shard, end);
             }
             Some((Kind::HaveNothing, ..)) if state != State::Copying => {
                 drop(shard);
@@ -248,7 +260,18 @@ impl Source {
         Some(shard)
     }
 
-    fn follow(&mut self, id: ShardId, from: Offset) {
+    /// Lets a shard count for the replica's quota.
+    fn attach_quota(&self, shard: &mut Shard) {
+        if let Some(reporter) = &self.reporter {
+            shard.core.attach_quota(reporter.quota());
+        }
+    }
+
+    fn follow(&mut self, mut shard: MutexGuard<'_, Shard>, from: Offset) {
+        let id = shard.core.id;
+        shard.core.log.add_reader(self.to, from);
+        self.attach_quota(&mut shard);
+        drop(shard);
         let Some(follower) = self.followers.get_mut(&id) else { return };
         (follower.state, follower.sent) = (State::Following, from);
         let epoch = follower.epoch;
@@ -268,6 +291,7 @@ impl Source {
         // What the replica has acknowledged of an earlier copy says nothing about this one.
         clean(&mut shard, to);
         copying::begin(&mut shard, to, None);
+        self.attach_quota(&mut shard);
         drop(shard);
         self.say(Kind::Copy, id, epoch, Offset(0), &[]);
     }
@@ -284,7 +308,7 @@ impl Source {
             if self.out.len() >= OUT_LIMIT {
                 break false;
             }
-            let Some(shard) = self.lock(&node, id) else { break false };
+            let Some(mut shard) = self.lock(&node, id) else { break false };
             if !leads(&shard, epoch) {
                 // The shard may not have its new role yet.
                 break false;
@@ -299,13 +323,23 @@ impl Source {
                 return self.copy(id);
             };
             let head = Message { kind: Kind::Records, shard: id, epoch, offset: sent, bytes: &[] };
+            let len: usize = pieces.iter().map(|piece| piece.len()).sum();
             let out = self.out.tail();
+            if len > OUT_LIMIT {
+                // The messages behind a large record must not make the buffer double.
+                out.reserve_exact(len + OUT_LIMIT);
+            }
             let start = out.len() + HEAD;
             put_pieces(out, &head, &pieces);
             if self.is_mixed {
                 log::part(&mut out[start..]);
             }
-            sent = Offset(sent.0 + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>());
+            drop(pieces);
+            sent = Offset(sent.0 + len as u64);
+            shard.core.log.advance_reader(self.to, sent);
+            if shard.core.log.is_over_limit() {
+                node.store.settle(&mut shard);
+            }
             if end == sent {
                 break true;
             }
@@ -333,6 +367,7 @@ impl Source {
         for id in self.unfinished.iter().copied().collect::<Vec<_>>() {
             match self.followers.get(&id).map(|follower| follower.state) {
                 Some(State::Following) => self.pump(id),
+                Some(State::Copying) if !self.admits_sync() => self.send_backlog(id),
                 Some(State::Copying) => {
                     copies = true;
                     if may_copy && self.out.len() < OUT_LIMIT {
@@ -342,7 +377,57 @@ impl Source {
                 Some(State::Asked) | None => {}
             }
         }
+        self.ran_out_of_room = self.out.len() >= OUT_LIMIT && self.is_behind();
         copies
+    }
+
+    /// Whether the replica's node has room for more steps of copies.
+    fn admits_sync(&self) -> bool {
+        self.reporter.as_ref().is_none_or(|reporter| reporter.quota().admits_sync())
+    }
+
+    /// Sends the effects on the part of a copy that was sent already. Evictions among them make room for the rest.
+    fn send_backlog(&mut self, id: ShardId) {
+        let node = Arc::clone(&self.node);
+        let epoch = self.followers[&id].epoch;
+        if self.out.len() < OUT_LIMIT
+            && let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, epoch))
+        {
+            let records = copying::take_backlog(&mut shard, self.to);
+            drop(shard);
+            self.send_copy_records(id, epoch, &records);
+        }
+    }
+
+    fn send_copy_records(&mut self, id: ShardId, epoch: Epoch, records: &[u8]) {
+        for batch in log::batches(records, COPY_BATCH) {
+            self.say(Kind::CopyRecords, id, epoch, Offset(0), batch);
+        }
+        self.node.stats.copied_bytes.add(records.len() as u64);
+    }
+
+    /// The usage to report to the replica, if a report is due. Pump the shards whose logs have grown, and then call
+    /// [`Source::report`]: a report must follow the records that it accounts for.
+    pub fn usage_due(&self) -> Option<Usage> {
+        self.reporter.as_ref().filter(|_| self.out.len() < OUT_LIMIT)?.due(self.is_behind())
+    }
+
+    /// Sends a report.
+    pub fn report(&mut self, usage: Usage) {
+        if let Some(reporter) = &mut self.reporter {
+            reporter.report(usage, self.out.tail());
+        }
+    }
+
+    /// Whether the last [`Source::go_on`] ran out of room for records, and all of them were sent since.
+    pub fn can_send_more(&self) -> bool {
+        self.ran_out_of_room && self.out.is_empty()
+    }
+
+    /// Whether records of a log wait to be sent.
+    fn is_behind(&self) -> bool {
+        let follows = |id| self.followers.get(id).is_some_and(|follower| follower.state == State::Following);
+        self.unfinished.iter().any(follows)
     }
 
     /// Does one step of a copy. Returns `false` if the shard is locked or does not have its role yet.
@@ -355,19 +440,23 @@ impl Source {
         if !leads(shard, epoch) {
             return false;
         }
+        let copy = shard.core.copies.0.iter().find(|copy| copy.to == to);
+        let backlog = copy.map_or(0, |copy| copy.backlog.len());
         let Some((records, is_complete)) = copying::go_on(shard, to) else {
             drop(guard);
             self.copy(id);
             return true;
         };
         let end = shard.core.log.end();
-        drop(guard);
-        if !records.is_empty() {
-            for batch in log::batches(&records, COPY_BATCH) {
-                self.say(Kind::CopyRecords, id, epoch, Offset(0), batch);
-            }
-            self.node.stats.copied_bytes.add(records.len() as u64);
+        if is_complete {
+            shard.core.log.add_reader(to, end);
         }
+        drop(guard);
+        if let Some(reporter) = &self.reporter {
+            // The effects in the backlog were counted when they were written.
+            node.store.quotas.charge(reporter.quota(), (records.len() - backlog) as i64);
+        }
+        self.send_copy_records(id, epoch, &records);
         if is_complete {
             self.say(Kind::CopyEnd, id, epoch, end, &[]);
             self.node.stats.copies.add(1);
@@ -405,6 +494,8 @@ pub fn forget(node: &Node, to: Member, stale: &mut Stale) {
 fn clean(shard: &mut Shard, to: Member) {
     shard.core.copies.0.retain(|copy| copy.to != to);
     shard.core.acked.retain(|acked| acked.0 != to);
+    shard.core.log.remove_reader(to);
+    shard.core.detach_quota(to);
 }
 
 fn note_ack(shard: &mut Shard, to: Member, offset: Offset) {

@@ -6,11 +6,19 @@
 
 use ringfort_cluster::{Epoch, Incarnation, Member, NodeId, Offset, ShardId, Version};
 
+use crate::store::{
+    Offer,
+    quota::{Budget, Mode, Usage},
+};
+
 /// Bytes of a message's head, its length included.
 pub const HEAD: usize = 4 + 1 + 2 + 8 + 8;
 
 /// The greatest length of a message: that of a record with the largest value, and its head.
 pub const MESSAGE_LIMIT: usize = (1 << 30) + 4096;
+
+/// A flag behind the member in a greeting: the sender takes [budgets](Kind::Budget).
+const TAKES_BUDGETS: u8 = 1;
 
 /// A message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +39,8 @@ pub struct Message<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// Both sides, first of all: the sender's id and incarnation, in `bytes`.
+    /// Both sides, first of all: the sender's id and incarnation, and a byte of flags, in `bytes`. Earlier releases
+    /// send no flags, and ignore them.
     Hello = 1,
     /// Primary: what do you have of this shard? In `bytes`, the version of the topology that makes it ask.
     Ask = 2,
@@ -55,11 +64,15 @@ pub enum Kind {
     Refuse = 11,
     /// Outlet: no copy is wanted, only the records from now on.
     Skip = 12,
+    /// Replica: a [`Budget`] for all shards of the connection, in `bytes`.
+    Budget = 13,
+    /// Primary: the [`Usage`] of all shards of the connection, in `bytes`.
+    Usage = 14,
 }
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        const ALL: [Kind; 12] = [
+        const ALL: [Kind; 14] = [
             Kind::Hello,
             Kind::Ask,
             Kind::Have,
@@ -72,6 +85,8 @@ impl Kind {
             Kind::Ack,
             Kind::Refuse,
             Kind::Skip,
+            Kind::Budget,
+            Kind::Usage,
         ];
         ALL.into_iter().find(|kind| *kind as u8 == code)
     }
@@ -95,11 +110,49 @@ pub fn put_pieces(out: &mut Vec<u8>, message: &Message<'_>, pieces: &[&[u8]]) {
 
 /// Appends a greeting.
 pub fn put_hello(out: &mut Vec<u8>, member: Member) {
-    let mut bytes = member.node.0.to_vec();
-    bytes.extend_from_slice(&member.incarnation.0.to_le_bytes());
-    let message =
-        Message { kind: Kind::Hello, shard: ShardId(0), epoch: Epoch(0), offset: Offset(0), bytes: &bytes };
-    put(out, &message);
+    put_general(out, Kind::Hello, &[&member.node.0, &member.incarnation.0.to_le_bytes(), &[TAKES_BUDGETS]]);
+}
+
+/// Appends a message that is about no single shard.
+fn put_general(out: &mut Vec<u8>, kind: Kind, pieces: &[&[u8]]) {
+    put_pieces(
+        out,
+        &Message { kind, shard: ShardId(0), epoch: Epoch(0), offset: Offset(0), bytes: &[] },
+        pieces,
+    );
+}
+
+/// Whether the sender of this greeting takes budgets.
+pub fn takes_budgets(hello: &Message<'_>) -> bool {
+    hello.bytes.get(20 + 8).is_some_and(|flags| flags & TAKES_BUDGETS != 0)
+}
+
+/// Appends a budget.
+pub fn put_budget(out: &mut Vec<u8>, budget: &Budget) {
+    let words = [budget.base.to_le_bytes(), budget.quota.to_le_bytes(), budget.requested.to_le_bytes()];
+    put_general(out, Kind::Budget, &[words.as_flattened(), &[budget.mode as u8]]);
+}
+
+/// The budget in a [`Kind::Budget`].
+pub fn budget(message: &Message<'_>) -> Option<Budget> {
+    let (&[base, quota, requested], &[mode]) = message.bytes.as_chunks() else { return None };
+    let (base, quota) = (i64::from_le_bytes(base), i64::from_le_bytes(quota));
+    Some(Budget { base, quota, requested: u64::from_le_bytes(requested), mode: Mode::from_code(mode)? })
+}
+
+/// Appends a report of usage.
+pub fn put_usage(out: &mut Vec<u8>, usage: &Usage) {
+    let Usage { growth, evicted, offer } = usage;
+    let words = [growth.cast_unsigned(), *evicted, offer.bytes, offer.entry_bytes].map(u64::to_le_bytes);
+    put_general(out, Kind::Usage, &[words.as_flattened(), &offer.age.to_le_bytes()]);
+}
+
+/// The report in a [`Kind::Usage`].
+pub fn usage(message: &Message<'_>) -> Option<Usage> {
+    let (words, age) = message.bytes.as_chunks();
+    let [growth, evicted, bytes, entry_bytes] = <[_; 4]>::try_from(words).ok()?.map(u64::from_le_bytes);
+    let age = Some(f32::from_le_bytes(age.try_into().ok()?)).filter(|age| age.is_finite() && *age >= 0.0)?;
+    Some(Usage { growth: growth.cast_signed(), evicted, offer: Offer { bytes, entry_bytes, age } })
 }
 
 /// The node that sends this greeting; `None` if the message is none.
@@ -113,6 +166,11 @@ pub fn hello(message: &Message<'_>) -> Option<Member> {
 /// The version of the topology in an [`Kind::Ask`].
 pub fn version(message: &Message<'_>) -> Option<Version> {
     Some(Version(u64::from_le_bytes(*message.bytes.first_chunk()?)))
+}
+
+/// The bytes of the message that `input` begins with, if its length has arrived.
+pub fn length(input: &[u8]) -> Option<usize> {
+    Some(4 + u32::from_le_bytes(*input.first_chunk()?) as usize).filter(|len| *len <= 4 + MESSAGE_LIMIT)
 }
 
 /// Splits off the first message. Returns it and how many bytes it took; `None` if it is incomplete.
@@ -169,6 +227,28 @@ mod tests {
         let (second, _) = split(&out[len..]).unwrap().unwrap();
         assert_eq!(hello(&second), Some(member));
         assert!(split(&out[..len - 1]).unwrap().is_none());
+    }
+
+    #[test]
+    fn budgets_and_reports_come_back_as_they_were_put() {
+        let sent = Budget { base: -7, quota: i64::MAX, requested: 9, mode: Mode::Deferring };
+        let report = Usage { growth: -1, evicted: 2, offer: Offer { bytes: 3, entry_bytes: 4, age: 0.5 } };
+        let mut out = Vec::new();
+        put_budget(&mut out, &sent);
+        put_usage(&mut out, &report);
+        let (first, len) = split(&out).unwrap().unwrap();
+        let (second, _) = split(&out[len..]).unwrap().unwrap();
+        assert_eq!((budget(&first), usage(&second)), (Some(sent), Some(report)));
+        assert_eq!((budget(&second), usage(&first)), (None, None));
+    }
+
+    #[test]
+    fn a_greeting_without_flags_takes_no_budgets() {
+        let mut out = Vec::new();
+        put_hello(&mut out, Member { node: NodeId([7; 20]), incarnation: Incarnation(8) });
+        let (new, _) = split(&out).unwrap().unwrap();
+        let old = Message { bytes: &new.bytes[..28], ..new };
+        assert_eq!((hello(&old), takes_budgets(&old), takes_budgets(&new)), (hello(&new), false, true));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use super::{
     attempt::{Attempt, Begun, TOO_LATE, Why, begin},
     execute::{is_held, settle},
     frame::LogPositions,
+    room::Room,
     scripts::Habit,
 };
 use crate::{
@@ -152,11 +153,16 @@ impl Router {
         out: &mut Reply,
     ) -> Executed {
         let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
-        if needs_memory && self.is_out_of_memory() {
-            return refuse(&NO_MEMORY, out);
+        let has_scripts = || transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_)));
+        if needs_memory {
+            match self.room_for(keys) {
+                Room::Free => {}
+                Room::Later => return Executed::NotServing,
+                Room::Full => return refuse(&NO_MEMORY, out),
+            }
+        } else if has_scripts() && self.make_room(keys) {
+            return Executed::NotServing;
         }
-        // There may be scripts among the commands.
-        self.make_room();
         self.run_in_place(request, transaction, keys, id, out)
     }
 

@@ -11,6 +11,7 @@ use super::{
     atomic::Guards,
     blocking::Ready,
     combine::{combine, gather_of},
+    room::Room,
 };
 use crate::{
     clients::Pause,
@@ -36,7 +37,7 @@ const PREFETCHED: usize = 128;
 pub enum Executed {
     /// It was run, and has written so far. Its reply, or its error, is in the output.
     Done(LogPositions),
-    /// Nothing was run: this node does not serve one of the shards at this moment.
+    /// Nothing was run: this node does not serve one of the shards at this moment, or memory has to be freed first.
     NotServing,
     /// There is nothing for it yet, or it takes several turns of the loop. If it is in the table, it will be answered
     /// later; if not, it has left no trace.
@@ -103,13 +104,24 @@ impl Router {
             return Executed::NotServing;
         }
         self.ran |= has_lease;
-        // Who has waited was not refused when it came.
-        if request.command.flags.has(Flags::DENYOOM) && !request.waited && self.is_out_of_memory() {
-            out.error(&CommandError::OutOfMemory);
-            return Executed::Done(LogPositions::new());
+        // A blocked command passed the memory check on arrival.
+        if request.command.flags.has(Flags::DENYOOM) && !request.waited {
+            match self.room_for(keys) {
+                Room::Free => {}
+                Room::Later => return Executed::NotServing,
+                Room::Full => {
+                    out.error(&CommandError::OutOfMemory);
+                    return Executed::Done(LogPositions::new());
+                }
+            }
         }
-        if matches!(request.command.run, Run::Script(_) | Run::InShard(_)) {
-            self.make_room();
+        match request.command.run {
+            Run::Script(_) if !request.command.flags.has(Flags::READONLY) && self.make_room(keys) => {
+                return Executed::NotServing;
+            }
+            // Only a PREPARE may wait for memory, and it asks again under the lock.
+            Run::InShard(_) => _ = self.make_room(&[]),
+            _ => {}
         }
         if request.command.looks_at_all
             && !request.replica
@@ -197,9 +209,15 @@ impl Router {
             return None;
         }
         self.ran = true;
-        if command.flags.has(Flags::DENYOOM) && self.is_out_of_memory() {
-            out.error(&CommandError::OutOfMemory);
-            return Some(LogPositions::new());
+        if command.flags.has(Flags::DENYOOM) {
+            match self.room_for(&[key]) {
+                Room::Free => {}
+                Room::Later => return None,
+                Room::Full => {
+                    out.error(&CommandError::OutOfMemory);
+                    return Some(LogPositions::new());
+                }
+            }
         }
         let single = Single { command, handler, args: seen.args, key, db, silent };
         let written = self.run_single(&single, |_, _, shard| shard.core.role == Role::Primary, out);

@@ -16,12 +16,13 @@ mod attempt;
 mod batch;
 mod blocking;
 mod callers;
-mod ceiling;
 mod changes;
 mod clients;
 mod combine;
 mod coordinator;
+mod evicting;
 mod execute;
+mod expiring;
 mod first_key;
 pub mod frame;
 mod functions;
@@ -35,6 +36,7 @@ mod peer;
 mod pending;
 mod released;
 mod replicated;
+mod room;
 mod routes;
 mod scan;
 mod scatter;
@@ -50,7 +52,6 @@ mod tests;
 mod together;
 mod turn;
 mod unrouted;
-mod upkeep;
 mod users;
 mod walk;
 mod watermarks;
@@ -67,7 +68,7 @@ use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
 use self::{
-    attempt::Attempt, ceiling::Ceiling, order::Order, pending::Table, routes::Route, scripts::Scripts,
+    attempt::Attempt, evicting::Evicting, order::Order, pending::Table, routes::Route, scripts::Scripts,
     watermarks::Watermarks,
 };
 pub use self::{
@@ -90,7 +91,7 @@ use crate::{
     config::Settings,
     env::{Now, Ticker, random::Dice},
     node::Node,
-    store::{Evictor, Key, Lookups, transactions::TransactionId},
+    store::{Key, Lookups, transactions::TransactionId},
     telemetry::{stopwatch::Stopwatch, tally::Tally},
 };
 
@@ -301,10 +302,7 @@ pub struct Router {
     tracked: Vec<(&'static str, u64)>,
     /// Whether more memory is in use than may be, and the loop is to go on giving up keys.
     pub over_limit: bool,
-    evictor: Evictor,
-    ceiling: Ceiling,
-    /// Keys that commands of this turn may still give up, beyond those that each may.
-    evictions_left: usize,
+    evicting: Evicting,
     topology: Arc<Topology>,
     routes: Box<[Route]>,
     /// Who sends requests by a connection, once that is known.
@@ -404,9 +402,7 @@ impl Router {
             counted: Counted::default(),
             tracked: Vec::new(),
             over_limit: false,
-            evictor: Evictor::default(),
-            ceiling: Ceiling::default(),
-            evictions_left: upkeep::EVICTIONS_IN_TURN,
+            evicting: Evicting::default(),
             pending: Table::default(),
             order: Order::default(),
             next_order: 0,

@@ -18,6 +18,7 @@ use super::{
     execute::settle,
     pending::{Answer, State},
     replicated::{Goals, Until},
+    room::Room,
     task::Follows,
     unrouted::HOLD_NS,
 };
@@ -212,7 +213,12 @@ impl Router {
             out.simple(coordinator::BUSY);
             return Answered::Now;
         }
-        if let Err(why) = self.may_apply(node, guards, &terms, args) {
+        let verdict = match self.room_to_prepare(&terms, args) {
+            Room::Free => self.may_apply(node, guards, &terms, args),
+            Room::Later => return Answered::NotYet,
+            Room::Full => Err(coordinator::NO_MEMORY),
+        };
+        if let Err(why) = verdict {
             guards[0].core.transactions.get_or_insert_default().refuse(id);
             out.simple(why);
             return Answered::Now;
@@ -257,7 +263,18 @@ impl Router {
         if found == Found::Nothing { Answered::OnceReplicated } else { Answered::Now }
     }
 
-    /// Checks the conditions of a transaction, and the memory for it. The error is what the coordinator is told.
+    /// Whether there is memory for a transaction's part.
+    fn room_to_prepare(&mut self, terms: &Terms, args: Args<'_>) -> Room {
+        let adds =
+            |part: Transaction<'_>| part.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
+        if terms.ignores_memory || !self.is_under_pressure() || !Transaction::parse(args).is_ok_and(adds) {
+            return Room::Free;
+        }
+        let keys: Vec<Key<'_>> = REQUEST.names(args).map(|name| self.node.store.key(name)).collect();
+        self.room_for(&keys)
+    }
+
+    /// Checks the conditions of a transaction. The error is what the coordinator is told.
     fn may_apply(
         &mut self,
         node: &Arc<Node>,
@@ -266,10 +283,6 @@ impl Router {
         args: Args<'_>,
     ) -> Result<(), &'static str> {
         let transaction = Transaction::parse(args).map_err(|_| NO)?;
-        let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
-        if needs_memory && !terms.ignores_memory && self.is_out_of_memory() {
-            return Err(coordinator::NO_MEMORY);
-        }
         let keys: Vec<Key<'_>> = REQUEST.names(args).map(|name| node.store.key(name)).collect();
         match self.broken_condition(node, guards, &transaction, &keys, &mut moment_of(terms)) {
             None => Ok(()),

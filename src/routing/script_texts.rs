@@ -10,6 +10,7 @@ use super::{
     coordinator::OwnedCall,
     functions::about_functions,
     pending::Answer,
+    room::Room,
     scripts::NO_SCRIPT,
     task::{Follows, Step, Steps},
     workers::Kill,
@@ -57,7 +58,7 @@ impl Router {
                 b"yes" | b"sync" => Some(CommandError::other("ERR There is no debugger for scripts")),
                 _ => Some(CommandError::other("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
             },
-            About::LoadLibrary | About::RestoreLibraries if self.is_out_of_memory() => {
+            About::LoadLibrary | About::RestoreLibraries if self.room_for(&[]) == Room::Full => {
                 Some(CommandError::OutOfMemory)
             }
             About::Flush => check_flush(request.args).err(),

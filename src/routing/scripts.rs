@@ -15,6 +15,7 @@ use super::{
     atomic::{Guards, Moment},
     attempt::Why,
     execute::is_held,
+    room::Room,
     split::transaction,
     task::Follows,
     together::together,
@@ -310,13 +311,18 @@ impl Router {
                         "ERR Can not execute a script with write flag using *_ro command.",
                     ));
                 }
-                if !flags.no_writes && !flags.allow_oom && self.is_out_of_memory() {
+                if !flags.no_writes && !flags.allow_oom && self.is_out_of_memory(call) {
                     return Err(CommandError::OutOfMemory);
                 }
                 Rules { only_reads: only_reads || flags.no_writes, ignores_memory: true }
             }
         };
         Ok(Some(Prepared { what, keys, argv, rules }))
+    }
+
+    /// Whether a script, or one of its commands, is refused for lack of memory. It has waited for memory before it began.
+    fn is_out_of_memory(&mut self, call: &Call<'_>) -> bool {
+        self.is_under_pressure() && self.room_for(&self.keys(call.command, call.args)) == Room::Full
     }
 
     /// Finds a script by its SHA1: its text and flags.
@@ -464,7 +470,7 @@ impl Calls {
             return None;
         }
         let needs_memory = call.command.flags.has(Flags::DENYOOM) && !self.rules.ignores_memory;
-        if needs_memory && !self.has_written && router.is_out_of_memory() {
+        if needs_memory && !self.has_written && router.is_out_of_memory(&call) {
             out.error(&CommandError::OutOfMemory);
             return None;
         }

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use ringfort_protocol::Args;
 
-use super::{Router, upkeep};
+use super::Router;
 use crate::{
     clients::Client,
     commands::{
@@ -96,7 +96,7 @@ impl Router {
     }
 
     fn begin_turn(&mut self, coarse: u64) {
-        self.evictions_left = upkeep::EVICTIONS_IN_TURN;
+        self.evicting.begin_turn();
         if !self.unconfirmed {
             self.runs_as = self.node.incarnation.load(Ordering::Acquire);
         }

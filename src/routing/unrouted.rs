@@ -291,7 +291,9 @@ impl Router {
             return Some(BUSY.into());
         } else if self.now.boot >= pending.stay.until && !pending.request.as_request().may_wait() {
             // Who waits for data has a deadline of his own.
-            if self.waits_for_transactions(&pending.request.as_request()) {
+            if pending.request.command.may_write() && self.lacks_memory(&pending.shards) {
+                return Some(CommandError::OutOfMemory.into());
+            } else if self.waits_for_transactions(&pending.request.as_request()) {
                 "TRYAGAIN Transactions hold the keys, and waiting for them took too long"
             } else {
                 "CLUSTERDOWN No node serves the shard of this key, and waiting for one took too long"

@@ -155,14 +155,12 @@ fn make_room(node: &Node) -> bool {
     let began = node.clock.boot();
     loop {
         let settings = node.config.load();
-        let limit = node.memory.limit(&settings);
-        if limit == 0 || node.memory.used(&node.store) < limit {
+        let (gauge, now) = (node.memory.gauge(&node.store, &settings), node.clock.boot());
+        if gauge.excess() == 0 {
             return true;
         }
-        let waited = Duration::from_nanos(node.clock.boot().saturating_sub(began));
-        let may_evict = settings.policy != store::Policy::NoEviction
-            && node.store.has_evictable(settings.policy.is_volatile());
-        if !may_evict || waited >= ROOM_LIMIT {
+        let waited = Duration::from_nanos(now.saturating_sub(began));
+        if node.memory.pressure.is_full(&node.store, settings.policy, &gauge, now) || waited >= ROOM_LIMIT {
             return false;
         }
         thread::sleep(ROOM_PAUSE);

@@ -28,6 +28,7 @@ use super::{
     s3fifo,
     sample::Sample,
     shard::{Place, Role, SPOT, Shard},
+    shard_set::ShardSet,
 };
 use crate::env::random::Dice;
 
@@ -63,6 +64,8 @@ pub enum Eviction {
         shard: ShardId,
         /// Whether its shard keeps a log, so that replicas must learn of the removal.
         logged: bool,
+        /// The bytes that it took.
+        bytes: usize,
     },
     /// No key was found this time, but there are some.
     Missed,
@@ -137,15 +140,27 @@ impl Candidate {
 impl Evictor {
     /// Evicts one key. Shards that are locked, by this thread or another one, are passed over.
     pub fn evict(&mut self, store: &Store, rules: &Rules, dice: &mut Dice) -> Eviction {
+        self.evict_among(store, None, rules, dice)
+    }
+
+    /// Evicts one key of these shards, or of any. An evictor must always be used for the same set.
+    pub(super) fn evict_among(
+        &mut self,
+        store: &Store,
+        among: Option<&ShardSet>,
+        rules: &Rules,
+        dice: &mut Dice,
+    ) -> Eviction {
         if self.policy != rules.policy {
             *self = Self { policy: rules.policy, ..Self::default() };
         }
-        if self.chosen.is_empty() && !self.choose(store, rules, dice) {
+        if self.chosen.is_empty() && !self.choose(store, among, rules, dice) {
             return Eviction::Nothing;
         }
         while let Some(best) = self.chosen.pop() {
             let Some(mut shard) = store.try_lock(best.shard) else { continue };
-            if !store.would_drop_unsent(&shard) && shard.evict(&best, rules.policy) {
+            let before = shard.core.used;
+            if shard.evict(&best, rules.policy) {
                 let logged = shard.core.log.is_kept();
                 if logged {
                     store.grown.add(best.shard);
@@ -155,28 +170,40 @@ impl Evictor {
                 if rules.policy.is_s3fifo() {
                     store.admission.give_up(best.hash, store.outlines.keys());
                 }
-                return Eviction::Gone { shard: best.shard, logged };
+                return Eviction::Gone { shard: best.shard, logged, bytes: before - shard.core.used };
             }
         }
         Eviction::Missed
     }
 
     /// Chooses the next keys to go. Returns `false` if no key may be evicted.
-    fn choose(&mut self, store: &Store, rules: &Rules, dice: &mut Dice) -> bool {
-        if self.drawn.is_empty() {
-            self.draw_shards(store, dice);
-        }
-        if self.drawn.is_empty() {
+    fn choose(&mut self, store: &Store, among: Option<&ShardSet>, rules: &Rules, dice: &mut Dice) -> bool {
+        if rules.policy == Policy::NoEviction {
             return false;
         }
-        // They are in order, and the same one may have been drawn several times.
-        let id = self.drawn.swap_remove(dice.roll() as usize % self.drawn.len());
         let samples = if rules.policy.is_random() { 1 } else { rules.samples };
         // A shard on which a command runs is left for the next time.
         let lock = |id| store.try_lock(id).filter(|shard| shard.core.role == Role::Primary);
-        let mut random = || dice.roll();
-        let count = lock(id).map_or(0, |shard| self.look_at(&shard, samples, rules, &mut random));
-        self.take_best(count.clamp(1, CHOSEN), rules, random);
+        let mut shown = 0;
+        // Where values are large, one shard has too few keys to choose from.
+        for look in 0..samples.min(DRAWN) {
+            if self.drawn.is_empty() {
+                store.outlines.draw::<DRAWN>(rules.policy.is_volatile(), among, dice, &mut self.drawn);
+            }
+            if self.drawn.is_empty() && look == 0 {
+                return false;
+            }
+            if self.drawn.is_empty() || shown >= samples {
+                break;
+            }
+            // They are in order, and the same one may have been drawn several times.
+            let id = self.drawn.swap_remove(dice.roll() as usize % self.drawn.len());
+            if let Some(mut shard) = lock(id) {
+                shard.prepare_sampling(rules.policy.is_volatile());
+                shown += self.look_at(&shard, samples, rules, &mut || dice.roll());
+            }
+        }
+        self.take_best((shown / samples).clamp(1, CHOSEN), rules, || dice.roll());
         for step in [Shard::prefetch_spot, Shard::prefetch_item] {
             for chosen in &self.chosen {
                 if let Some(shard) = lock(chosen.shard) {
@@ -187,8 +214,8 @@ impl Evictor {
         true
     }
 
-    /// Looks at keys of a shard for candidates: at so many samples for each key that is to be chosen. Returns how many
-    /// that are.
+    /// Looks at keys of a shard for candidates: at so many samples for each key that is to be chosen. Returns the
+    /// number of samples.
     fn look_at(
         &mut self,
         shard: &Shard,
@@ -207,33 +234,14 @@ impl Evictor {
             keep_best(&mut run, samples * CHOSEN);
             run.iter().for_each(|(_, sample)| sample.prefetch());
             self.pool.extend(run.into_iter().map(|(_, sample)| Candidate::new(id, sample, rules.policy)));
-            shown.div_ceil(NEIGHBOURS * samples)
+            shown.div_ceil(NEIGHBOURS)
         } else {
             let mut shown = 0;
             shard.sample_keys(rules.policy.is_volatile(), samples * CHOSEN, random, |sample| {
                 self.pool.push(Candidate::new(id, sample, rules.policy));
                 shown += 1;
             });
-            usize::div_ceil(shown, samples)
-        }
-    }
-
-    /// Draws shards by their number of keys, so that every key of the node is as likely to be looked at.
-    fn draw_shards(&mut self, store: &Store, dice: &mut Dice) {
-        let volatile = self.policy.is_volatile();
-        let total: u64 = store.outlines.weights(volatile).sum();
-        if total == 0 || self.policy == Policy::NoEviction {
-            return;
-        }
-        let mut points: [u64; DRAWN] = std::array::from_fn(|_| dice.roll() % total);
-        points.sort_unstable();
-        let mut points = points.into_iter().peekable();
-        let mut end = 0;
-        for (id, weight) in (0..).zip(store.outlines.weights(volatile)) {
-            end += weight;
-            while points.next_if(|point| *point < end).is_some() {
-                self.drawn.push(ShardId(id));
-            }
+            shown
         }
     }
 
@@ -571,7 +579,7 @@ mod tests {
         let mut bench = Bench::new(Policy::AllKeysLru);
         bench.with("k", 7, |db, key| db.edit(key).put(Encoding::Str, &[b"v"], None));
         let used = bench.store.used();
-        assert_eq!(bench.evict(), Eviction::Gone { shard: ShardId(1), logged: true });
+        assert_eq!(bench.evict(), Eviction::Gone { shard: ShardId(1), logged: true, bytes: used });
         assert!(used > 0 && bench.store.used() == 0);
         let id = bench.store.grown.take();
         assert_eq!(id.len(), 1);

@@ -10,6 +10,7 @@
 //! deadline of its fields, and if one step does not remove all that are due, the next round finds it again.
 
 use super::{
+    copy::Position,
     database::Database,
     entry::{Entry, Expiry, Soonest, Spot},
     feed::By,
@@ -198,9 +199,7 @@ impl Sweep<Spot> for Expired<'_> {
         let entry = Entry::new(&spot, self.heap);
         core.charge(db, entry.heap_bytes() + SPOT, 0);
         core.keys -= 1;
-        if entry.deadline().is_some() {
-            core.deadlines[usize::from(db)] -= 1;
-        }
+        core.count_deadline(Position { slot: self.slot, db, hash: spot.hash() }, entry.deadline(), None);
         let over = entry.over(self.now);
         core.count_expired(over);
         if core.follows(spot.hash()) {

@@ -3,14 +3,14 @@
 //! Every write appends its effect under the shard's lock, as one record: its length (four bytes, little endian, which
 //! do not count themselves), the database (one byte), and the command in RESP. A position in the log is an offset in
 //! bytes since the shard began. The log keeps the newest part, within its limit, so that a replica that was away for a
-//! moment goes on where it stopped. A shard that nobody follows keeps its offset only.
+//! moment goes on where it stopped. Beyond the limit it keeps what its [readers](super::readers) were not sent yet. A shard that nobody follows keeps its offset only.
 
 use std::collections::VecDeque;
 
-use ringfort_cluster::Offset;
+use ringfort_cluster::{Member, Offset};
 use smallvec::SmallVec;
 
-use super::allocated;
+use super::{allocated, readers::Readers};
 
 /// Bytes in front of a record's command.
 pub const RECORD_HEAD: usize = 5;
@@ -43,6 +43,7 @@ pub struct Log {
     group: Group,
     /// Where the newest record begins, or its group.
     newest: u64,
+    readers: Readers,
 }
 
 /// Whole records that lie together in memory.
@@ -91,17 +92,47 @@ impl Log {
         self.taken
     }
 
-    /// Bytes of the newest record, or of its group.
-    pub fn newest_len(&self) -> usize {
-        (self.end - self.newest) as usize
-    }
-
-    /// Changes how many bytes it may take, if it keeps any.
+    /// Changes how many bytes it may take, if it keeps any. Even the newest record goes, unless a reader needs it.
     pub fn limit(&mut self, bytes: usize) {
         if self.limit > 0 {
             self.limit = bytes.max(1);
-            self.trim();
+            if self.is_over_limit() {
+                self.trim(self.end);
+                if self.is_over_limit() && self.readers.slowest() >= self.end {
+                    self.forget();
+                }
+            }
         }
+    }
+
+    /// Whether it takes more memory than its limit allows.
+    pub fn is_over_limit(&self) -> bool {
+        self.taken > self.limit
+    }
+
+    /// Keeps the records from this offset on until they were sent to `reader`, or the reader proves too slow.
+    pub fn add_reader(&mut self, reader: Member, from: Offset) {
+        self.readers.add(reader, from.0);
+    }
+
+    /// Notes that `reader` was sent the records up to this offset.
+    pub fn advance_reader(&mut self, reader: Member, to: Offset) {
+        self.readers.advance(reader, to.0, self.end);
+    }
+
+    /// Keeps no more records for `reader`.
+    pub fn remove_reader(&mut self, reader: Member) {
+        self.readers.remove(reader);
+    }
+
+    /// Keeps no more records for any reader: this node is no longer the primary.
+    pub fn remove_readers(&mut self) {
+        self.readers = Readers::default();
+    }
+
+    /// See [`Readers::drop_slow`].
+    pub(super) fn drop_slow_readers(&mut self) {
+        self.readers.drop_slow(self.end);
     }
 
     /// Takes up to `limit` bytes from now on; 0 keeps none.
@@ -110,7 +141,7 @@ impl Log {
         if limit == 0 {
             self.forget();
         }
-        self.trim();
+        self.trim(self.newest);
     }
 
     /// Whether records are kept.
@@ -121,6 +152,7 @@ impl Log {
     /// Forgets everything and goes on at `offset`: the shard now has another history.
     pub fn restart(&mut self, offset: Offset) {
         self.forget();
+        self.remove_readers();
         (self.end, self.newest) = (offset.0, offset.0);
     }
 
@@ -227,7 +259,7 @@ impl Log {
         if !before.bytes.is_empty() {
             self.older.push_back(before);
         }
-        self.trim();
+        self.trim(self.newest);
     }
 
     /// Gives back the unused end of the newest chunk, if that is a large part of it.
@@ -240,12 +272,13 @@ impl Log {
         }
     }
 
-    /// Drops the oldest chunks until the rest is within the limit. The newest record, or its group, stays even if it alone
-    /// is larger, so that a replica which keeps up is not sent a whole copy for each large value.
-    fn trim(&mut self) {
+    /// Drops the oldest chunks until the rest is within the limit. The newest chunk stays, as do the records from offset
+    /// `needed` on, and those that a reader needs.
+    fn trim(&mut self, needed: u64) {
+        let needed = needed.min(self.readers.slowest());
         while self.taken > self.limit
             && !self.older.is_empty()
-            && self.older.get(1).unwrap_or(&self.last).begin <= self.newest
+            && self.older.get(1).unwrap_or(&self.last).begin <= needed
         {
             self.taken -= self.older.pop_front().map_or(0, |chunk| chunk.taken());
             if self.older.len() * 4 < self.older.capacity() {
@@ -527,6 +560,47 @@ mod tests {
         (4..SHARDS).for_each(|other| store.lock(ShardId(other)).core.log.restart(Offset(0)));
         (4..SHARDS).for_each(|other| _ = write(other, 1_000));
         assert!(write(0, BUDGET / 4) > BUDGET / 10);
+    }
+
+    /// A log with a limit of 1,000 bytes and a reader, and ten records of 10,000 bytes that the reader was not sent.
+    fn log_with_reader() -> (Log, Member) {
+        let (mut log, reader) = (Log::default(), crate::node::testing::info(2).member());
+        log.keep(1_000);
+        log.add_reader(reader, log.end());
+        for _ in 0..10 {
+            append(&mut log, &[b"SET", b"k", &[b'x'; 10_000]]);
+            log.limit(1_000);
+        }
+        (log, reader)
+    }
+
+    #[test]
+    fn records_beyond_the_limit_stay_exactly_until_they_are_sent() {
+        let (mut log, reader) = log_with_reader();
+        assert_eq!(log.start(), Offset(0));
+        let half = Offset(log.end().0 / 2);
+        log.advance_reader(reader, half);
+        log.limit(1_000);
+        assert_eq!(log.start(), half);
+        log.advance_reader(reader, log.end());
+        log.limit(1_000);
+        assert_eq!((log.taken(), log.start()), (0, log.end()));
+    }
+
+    #[test]
+    fn a_reader_that_stalls_loses_its_records_until_it_has_caught_up() {
+        let (mut log, reader) = log_with_reader();
+        let looks = (1..100).find(|_| {
+            log.drop_slow_readers();
+            log.limit(1_000);
+            log.taken() == 0
+        });
+        assert_eq!(looks, Some(6));
+        let end = log.end();
+        log.advance_reader(reader, end);
+        append(&mut log, &[b"SET", b"k", &[b'x'; 10_000]]);
+        log.limit(1_000);
+        assert_eq!(log.start(), end);
     }
 
     #[test]

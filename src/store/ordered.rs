@@ -256,28 +256,6 @@ impl<T: Item> Ordered<T> {
         })
     }
 
-    /// Visits the items of the pages whose note `wants` accepts, from the page of the hash `from` on, for as long as
-    /// `visit` returns `true` and `budget` lasts: an item costs 1, and so does a page that is passed over.
-    pub fn visit_wanted<'a>(
-        &'a self,
-        from: u32,
-        budget: &mut usize,
-        wants: impl Fn(T::Note) -> bool,
-        mut visit: impl FnMut(&'a T) -> bool,
-    ) {
-        let number = self.page_of(from);
-        for page in std::iter::once(self.page(number)).chain(self.pages_after(number, from)) {
-            if *budget == 0 {
-                return;
-            }
-            let wanted = wants(page.note);
-            *budget = budget.saturating_sub(if wanted { page.items.len().max(1) } else { 1 });
-            if wanted && !page.items.iter().all(&mut visit) {
-                return;
-            }
-        }
-    }
-
     /// Goes through the pages from page `from` on, looks into those whose note `sweep` wants, and removes the items
     /// that it dooms. The note of such a page is made anew from the items that stay. An item that is looked at costs 1
     /// of `budget`, and so does a page that is passed over. Returns the page to go on from once the budget is used up.
@@ -605,36 +583,5 @@ mod tests {
         }
         assert_eq!((all.0, table.iter().filter(|item| item.0 < 5_000).count()), (5_000, 0));
         assert!(steps > 40, "{steps}");
-    }
-
-    #[test]
-    fn a_visit_passes_over_pages_that_are_not_wanted() {
-        let mut table = Ordered::default();
-        (0..1_000).for_each(|number| _ = table.insert(Number(number)));
-        let pos = find(&table, 77).unwrap();
-        *table.note_mut(pos) = 1;
-        let (mut seen, mut budget) = (Vec::new(), 10_000);
-        table.visit_wanted(
-            0,
-            &mut budget,
-            |note| note == 1,
-            |item| {
-                seen.push(item.0);
-                true
-            },
-        );
-        assert!(seen.contains(&77) && seen.len() <= PAGE);
-        assert!(10_000 - budget < seen.len() + 40);
-        let mut one = 0;
-        table.visit_wanted(
-            0,
-            &mut 10_000,
-            |note| note == 1,
-            |_| {
-                one += 1;
-                false
-            },
-        );
-        assert_eq!(one, 1);
     }
 }

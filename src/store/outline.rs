@@ -7,15 +7,21 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering:
 
 use ringfort_cluster::ShardId;
 
-use super::shard::{Core, Role};
+use super::{
+    shard::{Core, Role},
+    shard_set::ShardSet,
+};
+use crate::env::random::Dice;
 
 /// The figures of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ShardFigures {
     /// Bytes that its entries take.
-    used: usize,
+    pub(super) used: usize,
     /// Bytes that its entries take if this node is not its primary; otherwise 0.
     copied: usize,
+    /// Its keys with a deadline if this node is not its primary; otherwise 0.
+    copied_volatile: u32,
     /// Keys that this node may remove on its own: all where it is the primary, else none.
     pub(super) keys: u32,
     /// How many of these have a deadline.
@@ -28,20 +34,30 @@ pub(super) struct ShardFigures {
 
 impl Default for ShardFigures {
     fn default() -> Self {
-        Self { used: 0, copied: 0, keys: 0, volatile: 0, soonest: u64::MAX, is_wasteful: false }
+        Self {
+            used: 0,
+            copied: 0,
+            copied_volatile: 0,
+            keys: 0,
+            volatile: 0,
+            soonest: u64::MAX,
+            is_wasteful: false,
+        }
     }
 }
 
 impl Core {
     pub(super) fn outline(&self) -> ShardFigures {
         let (used, is_wasteful) = (self.used, self.is_wasteful);
-        if self.role != Role::Primary {
-            return ShardFigures { used, copied: used, is_wasteful, ..ShardFigures::default() };
-        }
         let volatile = self.deadlines.iter().sum();
+        if self.role != Role::Primary {
+            let empty = ShardFigures::default();
+            return ShardFigures { used, copied: used, copied_volatile: volatile, is_wasteful, ..empty };
+        }
         ShardFigures {
             used,
             copied: 0,
+            copied_volatile: 0,
             keys: self.keys,
             volatile,
             soonest: self.rounds.soonest(),
@@ -52,6 +68,7 @@ impl Core {
 
 #[derive(Debug)]
 struct Shared {
+    used: AtomicUsize,
     keys: AtomicU32,
     volatile: AtomicU32,
     soonest: AtomicU64,
@@ -64,18 +81,26 @@ pub(super) struct Outlines {
     shards: Box<[Shared]>,
     used: AtomicUsize,
     copied: AtomicUsize,
+    copied_volatile: AtomicUsize,
     keys: AtomicUsize,
 }
 
 impl Outlines {
     pub(super) fn new(shards: u16) -> Self {
         let empty = |_| Shared {
+            used: 0.into(),
             keys: 0.into(),
             volatile: 0.into(),
             soonest: u64::MAX.into(),
             is_wasteful: false.into(),
         };
-        Self { shards: (0..shards).map(empty).collect(), used: 0.into(), copied: 0.into(), keys: 0.into() }
+        Self {
+            shards: (0..shards).map(empty).collect(),
+            used: 0.into(),
+            copied: 0.into(),
+            copied_volatile: 0.into(),
+            keys: 0.into(),
+        }
     }
 
     /// Replaces the figures of a shard, which were `before`, by `after`. Call it under the shard's lock.
@@ -88,8 +113,10 @@ impl Outlines {
         };
         add(&self.used, before.used, after.used);
         add(&self.copied, before.copied, after.copied);
+        add(&self.copied_volatile, before.copied_volatile as usize, after.copied_volatile as usize);
         add(&self.keys, before.keys as usize, after.keys as usize);
         let shared = &self.shards[usize::from(shard.0)];
+        shared.used.store(after.used, Relaxed);
         shared.keys.store(after.keys, Relaxed);
         shared.volatile.store(after.volatile, Relaxed);
         shared.soonest.store(after.soonest, Relaxed);
@@ -107,6 +134,50 @@ impl Outlines {
 
     pub(super) fn used_by_copies(&self) -> usize {
         self.copied.load(Relaxed)
+    }
+
+    /// Keys with a deadline in shards that this node is not the primary of.
+    pub(super) fn volatile_in_copies(&self) -> usize {
+        self.copied_volatile.load(Relaxed)
+    }
+
+    /// Bytes that the entries of a shard take.
+    pub(super) fn used_by(&self, shard: ShardId) -> usize {
+        self.shards[usize::from(shard.0)].used.load(Relaxed)
+    }
+
+    /// Bytes that the entries of a shard take if this node is its primary; otherwise 0.
+    pub(super) fn served_bytes(&self, shard: ShardId) -> u64 {
+        let is_served = self.shards[usize::from(shard.0)].keys.load(Relaxed) > 0;
+        if is_served { self.used_by(shard) as u64 } else { 0 }
+    }
+
+    /// Draws `N` times from these shards, or from all, so that every key that may be evicted is as likely to be in
+    /// the shard that is drawn. Returns the number of such keys; if it is 0, nothing is drawn.
+    pub(super) fn draw<const N: usize>(
+        &self,
+        volatile: bool,
+        among: Option<&ShardSet>,
+        dice: &mut Dice,
+        drawn: &mut Vec<ShardId>,
+    ) -> u64 {
+        let is_among = |(id, _): &(ShardId, u64)| among.is_none_or(|among| among.contains(*id));
+        let weights = || (0..).map(ShardId).zip(self.weights(volatile)).filter(is_among);
+        let total: u64 = weights().map(|(_, weight)| weight).sum();
+        if total == 0 {
+            return 0;
+        }
+        let mut points: [u64; N] = std::array::from_fn(|_| dice.roll() % total);
+        points.sort_unstable();
+        let mut points = points.into_iter().peekable();
+        let mut end = 0;
+        for (id, weight) in weights() {
+            end += weight;
+            while points.next_if(|point| *point < end).is_some() {
+                drawn.push(id);
+            }
+        }
+        total
     }
 
     pub(super) fn is_due(&self, shard: ShardId, now: u64) -> bool {

@@ -1,13 +1,14 @@
 //! Random keys of a shard, from which eviction chooses.
 //!
 //! Every key is as likely as any other, whatever its slot and database. Keys with a deadline may be few among many
-//! others: then the notes of pages say where to look for them, and the search is bounded.
+//! others: then they are taken from [an index](super::dated).
 
 use smallvec::SmallVec;
 
 use super::{
+    copy::Position,
     database::Database,
-    entry::{Entry, Soonest, Spot},
+    entry::{Entry, Spot},
     heap::Heap,
     ordered::{Item, Ordered},
     shard::Shard,
@@ -16,11 +17,8 @@ use super::{
 /// A shard with no more keys than this is searched as a whole.
 const FEW: u32 = 16;
 
-/// If fewer than one key in this many has a deadline, such keys are looked for by the notes of pages.
-const SPARSE: u32 = 4;
-
-/// How many pages, and entries of pages that may have a deadline, one search for rare keys goes through.
-const LOOK: usize = 1_024;
+/// Without an index, this many random keys are looked at for each key with a deadline that is wanted.
+const LOOKS_FOR_DATED: usize = 4;
 
 /// With this many keys in each table, neighbouring keys are shown instead of single ones: one look at memory shows
 /// several, and the order of their hashes says nothing about how they are used.
@@ -127,25 +125,24 @@ impl Shard {
         random: &mut impl FnMut() -> u64,
         mut show: impl FnMut(Sample<'s>),
     ) {
-        let (keys, dated) = (self.core.keys, self.core.deadlines.iter().sum::<u32>());
         let mut left = count;
-        if keys <= FEW {
-            let all = self.tables(|_| true);
+        if self.core.keys <= FEW {
+            let all = self.tables();
             let samples = (0..all.len()).flat_map(|number| all.get(number).from(0));
             samples.filter(|sample| !volatile || sample.has_deadline()).for_each(&mut show);
         } else if !volatile {
             self.several(count, random, show);
-        } else if dated > 0 && u64::from(dated) * u64::from(SPARSE) >= u64::from(keys) {
+        } else if let Some(index) = &self.core.dated {
+            index.round(random() as u32).flat_map(|at| self.dated_at(at)).take(count).for_each(show);
+        } else {
             let mut some = SmallVec::new();
-            self.neighbours(count * SPARSE as usize, random, |sample| {
+            self.neighbours(count * LOOKS_FOR_DATED, random, |sample| {
                 some.push(sample);
                 if some.len() == TOGETHER {
                     show_dated(&mut some, &mut left, &mut show);
                 }
             });
             show_dated(&mut some, &mut left, &mut show);
-        } else if dated > 0 {
-            self.look_for_dated(count, random, show);
         }
     }
 
@@ -156,7 +153,7 @@ impl Shard {
         random: &mut impl FnMut() -> u64,
         mut show: impl FnMut(Sample<'s>),
     ) {
-        let tables = self.tables(|_| true);
+        let tables = self.tables();
         if self.core.keys as usize >= tables.len() * CROWDED {
             return self.neighbours(count, random, show);
         }
@@ -177,7 +174,7 @@ impl Shard {
         random: &mut impl FnMut() -> u64,
         mut show: impl FnMut(Sample<'s>),
     ) {
-        let tables = self.tables(|_| true);
+        let tables = self.tables();
         let Some(start) = self.draw_table(&tables, random) else { return };
         let first = tables.get(start);
         let Some(middle) = first.spots.sample(&mut *random).map(|pos| first.spots.get(pos).hash()) else {
@@ -211,46 +208,23 @@ impl Shard {
                 drawn = Some(number);
             }
         }
-        if tables.databases.len() == self.databases.iter().flatten().count() {
-            self.fullest.set(fullest);
-        }
+        self.fullest.set(fullest);
         drawn
     }
 
-    /// Shows keys with a deadline, from a random place on.
-    fn look_for_dated<'s>(
-        &'s self,
-        count: usize,
-        random: &mut impl FnMut() -> u64,
-        mut show: impl FnMut(Sample<'s>),
-    ) {
-        let tables = self.tables(|db| self.core.deadlines[usize::from(db)] > 0);
-        let (mut left, mut budget, mut some) = (count, LOOK, SmallVec::new());
-        let (Some(start), middle) = (self.draw_table(&tables, random), random() as u32) else { return };
-        // The first table is visited from a random hash on. The keys before that come last.
-        let round = tables.round(start).chain([tables.get(start)]).filter(|table| !table.spots.is_empty());
-        for (number, table) in round.enumerate() {
-            let from = if number == 0 { middle } else { 0 };
-            let may_have = |note: Soonest| note.0 != u64::MAX;
-            table.spots.visit_wanted(from, &mut budget, may_have, |spot| {
-                some.push(table.sample(spot));
-                if some.len() == TOGETHER {
-                    show_dated(&mut some, &mut left, &mut show);
-                }
-                left > 0
-            });
-            if left == 0 || budget == 0 {
-                break;
-            }
-        }
-        show_dated(&mut some, &mut left, &mut show);
+    /// The keys with a deadline at a position.
+    fn dated_at(&self, at: Position) -> impl Iterator<Item = Sample<'_>> {
+        let Position { slot, db, hash } = at;
+        let table = self.database(db).zip(self.table(db, slot));
+        let table = table.map(|(database, spots)| Table { db, slot, spots, heap: &database.heap });
+        let from_hash = table.into_iter().flat_map(move |table| table.from(hash));
+        from_hash.take_while(move |sample| sample.spot.hash() == hash).filter(Sample::has_deadline)
     }
 
-    /// The tables of the databases that `wants` accepts, as far as these were ever used.
-    fn tables(&self, wants: impl Fn(u8) -> bool) -> Tables<'_> {
+    /// The tables of the databases that were ever used.
+    fn tables(&self) -> Tables<'_> {
         let used = (0..).zip(&self.databases).filter_map(|(db, database)| Some((db, database.as_deref()?)));
-        let databases = used.filter(|(db, _)| wants(*db)).collect();
-        Tables { databases, first_slot: self.first_slot, slots: self.slots().len() }
+        Tables { databases: used.collect(), first_slot: self.first_slot, slots: self.slots().len() }
     }
 }
 
@@ -268,8 +242,9 @@ mod tests {
     /// How often each key is shown in this many samples.
     fn counts(bench: &Bench, volatile: bool, samples: usize) -> HashMap<String, usize> {
         let (mut dice, mut counts) = (Dice::new(3), HashMap::new());
-        let shard = bench.shard();
+        let mut shard = bench.shard();
         for _ in 0..samples {
+            shard.prepare_sampling(volatile);
             shard.sample_keys(volatile, 5, &mut || dice.roll(), |sample| {
                 *counts.entry(String::from_utf8_lossy(sample.entry().key()).into_owned()).or_default() += 1;
             });

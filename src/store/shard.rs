@@ -14,6 +14,7 @@ use ringfort_cluster::{Epoch, Member, Offset, ShardId, Version};
 use super::{
     copy::{Copies, Position},
     database::Database,
+    dated::DatedIndex,
     entry::{Entry, Spot},
     expiry::Rounds,
     feed::{Feed, Touched},
@@ -21,10 +22,11 @@ use super::{
     in_sync::InSync,
     key::Key,
     log::Log,
-    ordered::{Ordered, Pos},
+    ordered::{Item, Ordered, Pos},
     outline::ShardFigures,
     outlook::MemoryEstimate,
     packed,
+    quota::Quota,
     s3fifo::Admission,
     slot_rules::ShardRules,
     transactions::Transactions,
@@ -81,6 +83,8 @@ pub struct Core {
     pub log: Log,
     /// How far replicas have acknowledged the log.
     pub acked: Vec<(Member, Offset)>,
+    /// The quotas of the replicas that this node feeds with it.
+    pub(super) quotas: Vec<Arc<Quota>>,
     /// Copies of it that are being made for other nodes.
     pub copies: Copies,
     /// Bytes that its entries take.
@@ -113,6 +117,8 @@ pub struct Core {
     pub changes: u64,
     /// Keys with a deadline, by database.
     pub deadlines: [u32; DATABASES as usize],
+    /// Where its keys with a deadline are, while these are rare and eviction looks for them.
+    pub(super) dated: Option<Box<DatedIndex>>,
     /// When its keys may next expire.
     pub(super) rounds: Rounds,
     /// Keys that were removed because they had expired, since this was last set to zero.
@@ -194,6 +200,7 @@ impl Shard {
             in_sync: InSync::default(),
             log: Log::default(),
             acked: Vec::new(),
+            quotas: Vec::new(),
             copies: Copies::default(),
             used: 0,
             used_by: [0; DATABASES as usize],
@@ -210,6 +217,7 @@ impl Shard {
             slot_rules: None,
             changes: 0,
             deadlines: [0; DATABASES as usize],
+            dated: None,
             rounds: Rounds::default(),
             expired: 0,
             expired_fields: 0,
@@ -282,7 +290,7 @@ impl Shard {
         let place = Place { table, pos };
         self.core.charge(db, 0, bytes + SPOT);
         self.core.keys += 1;
-        self.count_deadline(db, None, deadline);
+        self.core.count_deadline(Position { slot: key.slot, db, hash: key.hash }, None, deadline);
         if deadline.is_some() || is_object {
             self.note_soonest(db, place);
         }
@@ -298,7 +306,8 @@ impl Shard {
         let object = database.heap.remove(spot.at);
         self.core.charge(db, bytes + SPOT, 0);
         self.core.keys -= 1;
-        self.count_deadline(db, deadline, None);
+        let at = Position { slot: self.first_slot + place.table, db, hash: spot.hash() };
+        self.core.count_deadline(at, deadline, None);
         self.tidy(db);
         object
     }
@@ -339,7 +348,7 @@ impl Shard {
         spot.at = at;
         spot.clock.set(clock);
         self.core.charge(db, bytes.0, bytes.1);
-        self.count_deadline(db, old, deadline);
+        self.core.count_deadline(Position { slot: key.slot, db, hash: key.hash }, old, deadline);
         if deadline.is_some() || is_object {
             self.note_soonest(db, place);
         }
@@ -395,14 +404,9 @@ impl Shard {
     pub(super) fn set_deadline(&mut self, db: u8, place: Place, deadline: Option<u64>) {
         let old = self.entry(db, place).deadline();
         self.change(db, place, |heap, spot| spot.at = heap.set_deadline(spot.at, deadline));
-        self.count_deadline(db, old, deadline);
+        let at = Position { slot: self.first_slot + place.table, db, hash: self.spot(db, place).hash() };
+        self.core.count_deadline(at, old, deadline);
         self.note_soonest(db, place);
-    }
-
-    #[inline]
-    fn count_deadline(&mut self, db: u8, old: Option<u64>, new: Option<u64>) {
-        let count = &mut self.core.deadlines[usize::from(db)];
-        *count = *count + u32::from(new.is_some()) - u32::from(old.is_some());
     }
 
     /// Notes the earliest deadline of an entry for expiry.
@@ -461,6 +465,7 @@ impl Shard {
     pub fn clear(&mut self, db: Option<u8>) -> Vec<Cleared> {
         let range = db.map_or(0..DATABASES, |db| db..db + 1);
         let mut cleared = Vec::new();
+        self.core.dated = None;
         for db in range {
             let fresh = (db == 0).then(|| Box::new(Database::new(self.slots)));
             let Some(database) = std::mem::replace(&mut self.databases[usize::from(db)], fresh) else {
@@ -502,6 +507,7 @@ impl Shard {
         self.databases.swap(a, b);
         self.core.used_by.swap(a, b);
         self.core.deadlines.swap(a, b);
+        self.core.dated = None;
         self.core.changes += 1;
         self.core.copies.begin_anew();
         self.core.rounds.begin_anew();

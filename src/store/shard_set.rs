@@ -19,6 +19,11 @@ impl ShardSet {
         self.0[usize::from(shard.0 / 64)].fetch_or(1 << (shard.0 % 64), Ordering::Release);
     }
 
+    /// Removes a shard.
+    pub fn remove(&self, shard: ShardId) {
+        self.0[usize::from(shard.0 / 64)].fetch_and(!(1 << (shard.0 % 64)), Ordering::Release);
+    }
+
     /// Whether a shard was added, and not taken since.
     pub fn contains(&self, shard: ShardId) -> bool {
         self.0[usize::from(shard.0 / 64)].load(Ordering::Relaxed) & (1 << (shard.0 % 64)) != 0

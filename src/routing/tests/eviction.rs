@@ -72,15 +72,16 @@ fn eviction_leaves_a_large_write_in_the_log_until_replicas_were_sent_it() {
     node.store.set_log_budget(LARGE);
     (0..SHARDS).for_each(|shard| node.store.lock(ShardId(shard)).core.log.keep(LARGE));
     let first = || node.store.lock(ShardId(0));
-    let before = first().core.log.end();
+    let (before, replica) = (first().core.log.end(), crate::node::testing::info(2).member());
+    first().core.log.add_reader(replica, before);
     cluster.run(0, &format!("set {} {}", key_of(0, 0), "v".repeat(LARGE)));
+    let keys = first().len(0);
     while cluster.routers[0].evict_some() {}
-    assert!(used(&cluster) <= limit);
+    assert!(first().len(0) < keys && node.store.used() as u64 <= limit);
     assert_eq!(first().core.log.start(), before);
     // Replication has passed it on.
-    node.store.grown.take();
-    let keys = first().len(0);
-    cluster.run(0, &format!("set {} {}", key_of(1, 0), "v".repeat(LARGE)));
-    while cluster.routers[0].evict_some() {}
-    assert!(first().len(0) < keys);
+    let end = first().core.log.end();
+    first().core.log.advance_reader(replica, end);
+    node.store.trim_logs();
+    assert!(first().core.log.start() > before);
 }

@@ -1,0 +1,76 @@
+//! The memory that a node uses beyond the store's own account: gaps in segments, tables, scripts, links.
+//!
+//! The allocator's figure also includes whatever is allocated for a moment, such as a large reply while it is built.
+//! Keys must not be evicted for that. So a rise counts only when it has lasted, or as far as new entries explain it.
+
+use std::collections::VecDeque;
+
+/// Measurements that are remembered, one for each 50 ms.
+const WINDOW: usize = 20;
+
+/// New entries explain an overhead of one part in this many of their bytes.
+const EXPLAINED_SHARE: u64 = 8;
+
+/// One measurement, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Measurement {
+    /// Allocated beyond the store's account.
+    pub(super) overhead: u64,
+    /// The entries in the store's account.
+    pub(super) entries: u64,
+}
+
+/// The measurements of the last second.
+#[derive(Debug, Default)]
+pub(super) struct Overhead(VecDeque<Measurement>);
+
+impl Overhead {
+    /// Remembers a measurement. Call it at regular times.
+    pub(super) fn record(&mut self, measurement: Measurement) {
+        if self.0.len() == WINDOW {
+            self.0.pop_front();
+        }
+        self.0.push_back(measurement);
+    }
+
+    /// The part of the overhead in this measurement that counts.
+    pub(super) fn lasting(&self, now: Measurement) -> u64 {
+        let bound =
+            |then: &Measurement| then.overhead + now.entries.saturating_sub(then.entries) / EXPLAINED_SHARE;
+        let mut bounds: Vec<u64> = self.0.iter().map(bound).collect();
+        bounds.sort_unstable();
+        // Not the lowest: a measurement can be too low, since threads write while it is taken.
+        bounds.get(bounds.len() / 4).map_or(now.overhead, |bound| now.overhead.min(*bound))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(history: &[(u64, usize)], overhead: u64, entries: u64) -> u64 {
+        let mut all = Overhead::default();
+        for (overhead, times) in history {
+            (0..*times).for_each(|_| all.record(Measurement { overhead: *overhead, entries: 0 }));
+        }
+        all.lasting(Measurement { overhead, entries })
+    }
+
+    #[test]
+    fn a_rise_counts_when_it_has_lasted_and_a_fall_at_once() {
+        assert_eq!(after(&[(100, WINDOW), (9_000, WINDOW / 2)], 9_000, 0), 100);
+        assert_eq!(after(&[(100, WINDOW), (9_000, WINDOW)], 9_000, 0), 9_000);
+        assert_eq!(after(&[(9_000, WINDOW)], 100, 0), 100);
+    }
+
+    #[test]
+    fn new_entries_explain_some_overhead() {
+        assert_eq!(after(&[(100, WINDOW)], 500, 8_000), 500);
+        assert_eq!(after(&[(100, WINDOW)], 9_000, 8_000), 1_100);
+    }
+
+    #[test]
+    fn a_single_low_measurement_is_ignored() {
+        assert_eq!(after(&[(500, WINDOW), (0, 1), (500, 2)], 500, 0), 500);
+    }
+}
