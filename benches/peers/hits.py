@@ -8,11 +8,12 @@ import gzip
 import pathlib
 import sys
 import time
+from collections.abc import Callable
 from typing import Any
 
 import load
 from figures import tell
-from servers import OURS, ErrorReply, Server, alone, columns, info
+from servers import OURS, ErrorReply, Server, alone, columns, info, peers
 from table import Table
 
 # What the rows are called, and the policies of Ringfort and of the others. Only Ringfort has s3fifo.
@@ -75,7 +76,17 @@ def replay_all(options: argparse.Namespace, turn: int, name: str, trace: Trace, 
             table.add((name, f"{share} %", row), server, result.result())
 
 
-def replay(server: Server, trace: Trace, share: int, policy: str, hurry: int) -> float:
+def limit_one(server: Server, budget: int) -> None:
+    """Gives a single server so many bytes beyond what it uses now."""
+    limit = int(info(server.nodes[0], "memory")["used_memory"]) + budget
+    with server.nodes[0].connect() as connection:
+        if connection("CONFIG", "SET", "maxmemory", limit) != "OK":
+            raise load.Failure(f"{server.name} refuses maxmemory {limit}")
+
+
+def replay(
+    server: Server, trace: Trace, share: int, policy: str, hurry: int, limit: Callable[[Server, int], None] = limit_one
+) -> float:
     """The part of requests that find their key; where one does not, its value is written."""
     keys, sizes = trace
     value = b"v" * max(sizes)
@@ -89,7 +100,11 @@ def replay(server: Server, trace: Trace, share: int, policy: str, hurry: int) ->
                 if not isinstance(reply, ErrorReply):
                     continue
                 # Redis 8.8 refuses new keys now and then. Such a key stays missing, as it would for any application.
-                if server.name == OURS or command[0] != "SET" or not str(reply).startswith("OOM"):
+                if (
+                    server.name not in (peer.name for peer in peers())
+                    or command[0] != "SET"
+                    or not str(reply).startswith("OOM")
+                ):
                     raise load.Failure(f"{server.name}: {reply}")
                 refused += 1
             return replies
@@ -99,8 +114,8 @@ def replay(server: Server, trace: Trace, share: int, policy: str, hurry: int) ->
         ask(("FLUSHALL",))
         objects = dict(zip(keys, sizes, strict=True))
         budget = (sum(objects.values()) + KEY_BYTES * len(objects)) * share // 100
-        limit = int(info(server.nodes[0], "memory")["used_memory"]) + budget
-        ask(("CONFIG", "SET", "maxmemory", limit), ("CONFIG", "SET", "maxmemory-policy", policy))
+        limit(server, budget)
+        ask(("CONFIG", "SET", "maxmemory-policy", policy))
         found = at = 0
         start = time.monotonic()
         while at < len(keys):

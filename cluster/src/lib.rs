@@ -6,7 +6,8 @@
 //! - [`ids`]: the terms, as types.
 //! - [`topology`]: the value that is agreed on; [`change`]: how it changes; [`events`]: what that means to people.
 //! - [`ring`]: which nodes a shard prefers; [`placement`]: where its copies shall be, by bounded loads (`balance`);
-//!   [`planner`]: the steps that lead there; [`capacity`]: the memory limits from which each node's share follows.
+//!   [`planner`]: the steps that lead there, as far as there is [`room`];
+//!   [`capacity`]: the memory limits from which each node's share follows.
 //! - [`lease`]: which nodes may serve, and which are surely dead.
 //! - [`council`]: how the nodes agree on a change, by Raft.
 //! - [`directory`]: a node's identity, on disk; [`refusals`]: the incarnations that it has helped to declare dead.
@@ -29,6 +30,7 @@ pub mod placement;
 pub mod planner;
 pub mod refusals;
 pub mod ring;
+pub mod room;
 pub mod topology;
 
 pub use capacity::{Capacity, DefaultLimit, MemoryLimit};

@@ -11,6 +11,8 @@
 //! keeps its place until all wanted copies are in sync, since what it has on disk or in memory may be the last copy if
 //! the others die meanwhile. Only an unfinished copy that is not wanted any more is given up at once: it protects
 //! nothing, and would hold one of the few places for copies in progress for as long as it does not finish.
+//!
+//! A copy that its node has no [room](crate::room) for is not begun, and is given up if it is unfinished.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +20,7 @@ use crate::{
     change::{ShardChange, Step},
     ids::{NodeId, ShardId},
     placement::Placement,
+    room::{Room, Transfer},
     topology::{Shard, Topology},
 };
 
@@ -48,11 +51,31 @@ impl Default for Limits {
 /// A shard without a primary is left alone, since failover decides on it, and so is one whose wanted placement is empty
 /// or names a node that this topology does not know.
 pub fn next_steps(topology: &Topology, wanted: &[Placement], limits: &Limits) -> Vec<ShardChange> {
+    next_steps_within(topology, wanted, limits, &mut Room::unbounded())
+}
+
+/// The [`next_steps`] for which the nodes have memory. Afterwards `room` tells which nodes lack some.
+pub fn next_steps_within(
+    topology: &Topology,
+    wanted: &[Placement],
+    limits: &Limits,
+    room: &mut Room<'_>,
+) -> Vec<ShardChange> {
     let mut plans: Vec<Plan> = topology
         .shards()
         .zip(wanted)
         .filter_map(|((id, shard), wanted)| Plan::new(topology, id, shard, wanted))
         .collect();
+    let is_finished = |copy: &Transfer| has_in_sync(topology.shard(copy.shard), &copy.target);
+    let (finished, unfinished): (Vec<_>, Vec<_>) =
+        plans.iter().flat_map(Plan::transfers).partition(is_finished);
+    // A finished copy may be newer than the report of its node.
+    finished.iter().for_each(|copy| room.take(copy));
+    for copy in room.count_begun(&unfinished) {
+        if let Ok(index) = plans.binary_search_by_key(&copy.shard, |plan| plan.id) {
+            plans[index].replicas.retain(|node| *node != copy.target);
+        }
+    }
     let mut places = Places::new(limits.copies_per_node);
     for plan in &plans {
         for target in plan.in_progress() {
@@ -61,7 +84,7 @@ pub fn next_steps(topology: &Topology, wanted: &[Placement], limits: &Limits) ->
     }
     plans.sort_by_key(|plan| (plan.shard.in_sync.len(), plan.id));
     for plan in &mut plans {
-        plan.join(&mut places);
+        plan.join(&mut places, room);
     }
     plans.iter().filter_map(Plan::step).take(limits.steps).collect()
 }
@@ -97,11 +120,23 @@ impl<'a> Plan<'a> {
         replicas.filter(|node| is_in_progress(self.topology, self.shard, node))
     }
 
-    /// Adds the wanted nodes that are missing, as far as there are places.
-    fn join(&mut self, places: &mut Places) {
+    /// Its copies on living nodes.
+    fn transfers(&self) -> impl Iterator<Item = Transfer> {
+        let alive = self.replicas.iter().filter(|node| self.topology.alive(node).is_some());
+        alive.map(|node| Transfer { shard: self.id, source: self.source, target: *node })
+    }
+
+    /// Adds the wanted nodes that are missing, as far as there are places and memory.
+    fn join(&mut self, places: &mut Places, room: &mut Room<'_>) {
         for node in self.wanted.nodes() {
             let missing = node != self.source && !self.replicas.contains(&node);
-            if missing && self.topology.alive(&node).is_some() && places.are_free(self.source, node) {
+            let copy = Transfer { shard: self.id, source: self.source, target: node };
+            if !missing || self.topology.alive(&node).is_none() || !room.admits(&copy) {
+                continue;
+            }
+            // The memory is set aside even if the copy has to wait for a place, so that the shortfall is complete.
+            room.take(&copy);
+            if places.are_free(self.source, node) {
                 places.take(self.source, node);
                 self.replicas.push(node);
             }

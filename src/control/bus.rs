@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    configure, saving,
+    configure, saving, survey,
     transport::{self, Ask, Told},
 };
 use crate::{
@@ -126,6 +126,10 @@ impl Served {
                 }
                 Ok(Ask::Snapshot(order)) => match self.node.get() {
                     Some(node) => Told::Snapshot(saving::answer(node, order).await),
+                    None => return,
+                },
+                Ok(Ask::Space) => match self.node.get() {
+                    Some(node) => Told::Space(survey::space(node)),
                     None => return,
                 },
                 Err(error) => {

@@ -16,12 +16,14 @@ use ringfort_cluster::{
     council::Council,
     events::Kind,
     placement::{Placement, place},
-    planner::{Limits, next_steps},
+    planner::{Limits, next_steps_within, progress},
+    room::Room,
 };
 
 use super::{
     events,
     restoring::{Restoring, Source},
+    survey::Survey,
     transport::{self, Ask, Calls},
 };
 use crate::{
@@ -38,6 +40,9 @@ pub const STEPS_AT_ONCE: usize = 512;
 /// What holders have reported of their copies. `None`: nothing yet, since a command runs on the shard.
 type Told = BTreeMap<(ShardId, NodeId), Option<LogPosition>>;
 
+/// The version of the topology, the nodes that were given up, and when the memory of the nodes was surveyed.
+type Basis = (Version, BTreeSet<NodeId>, u64);
+
 /// The conductor of one node; it works while the node leads.
 pub struct Conductor {
     node: Arc<Node>,
@@ -49,8 +54,12 @@ pub struct Conductor {
     orphaned_since: BTreeMap<ShardId, u64>,
     /// What snapshots have of such shards.
     restoring: Restoring,
-    /// The topology that has the wanted placement, and the nodes that were given up then.
-    settled: Option<(Version, BTreeSet<NodeId>)>,
+    /// What the last planning rested on, if it found nothing to propose.
+    settled: Option<Basis>,
+    /// The memory of the nodes.
+    survey: Survey,
+    /// Whether the last planning left copies to be made.
+    copies_left: bool,
     /// Shards that are to be loaded from a snapshot as soon as they have a primary.
     loading: BTreeSet<ShardId>,
 }
@@ -58,8 +67,20 @@ pub struct Conductor {
 impl Conductor {
     /// A conductor that has not seen anything yet.
     pub fn new(node: Arc<Node>, council: Arc<Council>, calls: Calls) -> Self {
-        let (dead_since, orphaned_since, restoring, settled, loading) = Default::default();
-        Self { node, council, calls, dead_since, orphaned_since, restoring, settled, loading }
+        let (dead_since, orphaned_since, restoring, settled, survey, copies_left, loading) =
+            Default::default();
+        Self {
+            node,
+            council,
+            calls,
+            dead_since,
+            orphaned_since,
+            restoring,
+            settled,
+            survey,
+            copies_left,
+            loading,
+        }
     }
 
     /// Does what the leader has to do now, if this node leads. Returns whether that has changed the topology.
@@ -68,6 +89,8 @@ impl Conductor {
             self.dead_since.clear();
             self.orphaned_since.clear();
             self.restoring = Restoring::default();
+            self.settled = None;
+            self.survey.publish(&self.node, &self.council, BTreeMap::new(), 0);
             return false;
         }
         let topology = self.council.topology().load_full();
@@ -87,12 +110,23 @@ impl Conductor {
         if let Err(error) = self.council.reconcile(&gone).await {
             tracing::debug!(%error, "the council could not be brought in line with the topology");
         }
-        let seen = (topology.version, gone);
-        if self.settled.as_ref() == Some(&seen) {
-            return false;
+        let (spaces, surveyed) = self.survey.latest(now);
+        let seen = (topology.version, gone, surveyed);
+        let mut steps = Vec::new();
+        if self.settled.as_ref() != Some(&seen) {
+            // Nodes of an earlier release do not report their memory.
+            let mut room = if topology.uses_capacity() { Room::new(&spaces) } else { Room::unbounded() };
+            let wanted = place(&topology, &seen.1);
+            steps = Self::placement(&topology, &wanted, &mut room);
+            self.copies_left = topology.uses_capacity() && progress(&topology, &wanted).moves_left > 0;
+            if !spaces.is_empty() || !self.copies_left {
+                self.survey.publish(&self.node, &self.council, room.shortfalls(), now);
+            }
+            self.settled = steps.is_empty().then_some(seen);
         }
-        let steps = self.placement(&topology, &seen.1);
-        self.settled = steps.is_empty().then_some(seen);
+        if self.copies_left {
+            self.survey.renew(&self.node, &self.calls, &topology, now);
+        }
         self.propose(steps).await
     }
 
@@ -134,10 +168,9 @@ impl Conductor {
     }
 
     /// The steps towards the wanted placement, and the handing over of nodes that are about to stop.
-    fn placement(&self, topology: &Topology, gone: &BTreeSet<NodeId>) -> Vec<ShardChange> {
+    fn placement(topology: &Topology, wanted: &[Placement], room: &mut Room<'_>) -> Vec<ShardChange> {
         let leaving = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| node.leaving);
-        let wanted = place(topology, gone);
-        let mut steps = next_steps(topology, &wanted, &Limits::default());
+        let mut steps = next_steps_within(topology, wanted, &Limits::default(), room);
         // The wanted placement is for the time when a node that is leaving is back, so it is not followed now.
         steps.retain(|change| {
             let from = topology.shard(change.shard).primary;

@@ -18,6 +18,7 @@ pub mod report;
 mod restoring;
 mod saving;
 pub mod status;
+mod survey;
 pub mod transport;
 mod upgrade;
 mod users;

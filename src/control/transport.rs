@@ -15,6 +15,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use ringfort_cluster::{
     Address, Epoch, NodeId, ShardId, Version, codec,
     council::{MESSAGE_LIMIT, Transport},
+    room::Space,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -57,6 +58,8 @@ pub enum Ask {
     Applied(Version),
     /// Something about snapshots.
     Snapshot(Order),
+    /// How much memory the node has for copies. Only asked once the cluster uses capacities.
+    Space,
 }
 
 /// The answer.
@@ -73,6 +76,8 @@ pub enum Told {
     Applied,
     /// The answer about snapshots.
     Snapshot(Report),
+    /// The memory of the node.
+    Space(Space),
 }
 
 /// The way to other nodes.

@@ -8,10 +8,16 @@
 //! Three things do not count. What the node took before it had any data: the limit is one for data. Freed memory in the
 //! caches of threads: it is overhead, as fragmentation is. And the buffers of clients, which have a budget of their own.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
+
+use arc_swap::ArcSwap;
+use ringfort_cluster::{NodeId, room::Shortfall};
 
 use crate::{
     config::Settings,
@@ -106,6 +112,8 @@ impl Gauge {
 pub struct Memory {
     /// How the limit is shared with the primaries of this node's replicas.
     pub pressure: Pressure,
+    /// The nodes of the cluster that have no memory for copies that they should get. Empty unless this node leads.
+    pub shortfalls: ArcSwap<BTreeMap<NodeId, Shortfall>>,
     /// What the machine or the control group allows.
     allowance: Allowance,
     /// Whether jemalloc is the allocator.
@@ -135,6 +143,7 @@ impl Memory {
         let at_start = if is_measured { measure() } else { None };
         Self {
             pressure: Pressure::default(),
+            shortfalls: ArcSwap::default(),
             allowance: Allowance::new(),
             is_measured,
             startup: at_start.map_or(0, |(allocator, caches)| allocator.allocated.saturating_sub(caches)),

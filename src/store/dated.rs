@@ -84,6 +84,12 @@ impl Core {
 }
 
 impl Shard {
+    /// An estimate of the bytes that the keys with a deadline take.
+    pub fn dated_bytes(&self) -> u64 {
+        (self.core.used as u128 * u128::from(self.core.dated_keys()) / u128::from(self.core.keys.max(1)))
+            as u64
+    }
+
     /// Builds, extends or drops the index. Call it before [`Shard::sample_keys`].
     pub(super) fn prepare_sampling(&mut self, volatile: bool) {
         if !volatile {

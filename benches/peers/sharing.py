@@ -1,0 +1,60 @@
+"""The section `sharing`: whether three unequal nodes evict like one cache."""
+
+import argparse
+import concurrent.futures
+import contextlib
+import sys
+import time
+
+import load
+from figures import tell
+from hits import SHARES, read, replay
+from servers import CLUSTER_DOOR, OURS, SETTLE_SECONDS, Connection, Server, info, ringfort, settle
+from table import Table
+
+POLICIES = ("allkeys-lru", "allkeys-s3fifo")
+ONE, THREE = "one node", f"{OURS}, three nodes"
+# The memory of each node, in parts of the single node's. Each key has two copies, so the parts add up to 2.
+PARTS = (0.5, 0.75, 0.75)
+# The allocator's figure counts in full after this many seconds.
+LAG_SECONDS = 1.5
+
+
+def sharing(options: argparse.Namespace) -> list[Table]:
+    """Hit ratios by trace, memory and policy. Replays run at the same time: no time is measured."""
+    if not options.trace:
+        print("  sharing: left out, since no --trace is given", file=sys.stderr)
+        return []
+    table = Table("Hit ratio", ("trace", "memory", "policy"), [ONE, THREE], "{:.3f}", more_is_better=True)
+    for path in options.trace:
+        name, trace = path.name.split(".")[0], read(path)
+        for turn, share in ((turn, share) for turn in range(options.rounds) for share in SHARES):
+            tell(options, turn, None, f"{name}, {share} %")
+            with concurrent.futures.ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+                replays = []
+                for policy, (title, count) in (
+                    (policy, side) for policy in POLICIES for side in ((ONE, 1), (THREE, 3))
+                ):
+                    server = stack.enter_context(ringfort(title, count, options.binary, "--threads", "1"))
+                    result = pool.submit(replay, server, trace, share, policy, options.share, limit_all)
+                    replays.append((policy, server, result))
+                for policy, server, result in replays:
+                    table.add((name, f"{share} %", policy), server, result.result())
+    return [table]
+
+
+def limit_all(server: Server, budget: int) -> None:
+    """Gives the nodes room for `budget` bytes of distinct data beyond what they use now, and waits for the moves."""
+    time.sleep(LAG_SECONDS)
+    for node, part in zip(server.nodes, PARTS if len(server.nodes) > 1 else (1.0,), strict=True):
+        memory = info(node, "memory")
+        limit = int(memory["used_memory"]) - int(memory["mem_replication_backlog"]) + int(budget * part)
+        with Connection(node.door(CLUSTER_DOOR)) as connection:
+            if connection("CONFIG", "SET", "maxmemory", limit) != "OK":
+                raise load.Failure(f"{server.name} refuses maxmemory {limit}")
+    time.sleep(LAG_SECONDS)
+    deadline = time.monotonic() + SETTLE_SECONDS
+    while server.nodes[0].status()["moves_left"]:
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the shards of {server.name} still move after {SETTLE_SECONDS} s")
+        settle(server)

@@ -1,0 +1,128 @@
+"""Clusters whose nodes have memory limits, and what tests and benchmarks of a full cache ask of them."""
+
+import contextlib
+import dataclasses
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from nodes import CLUSTER_DOOR, Cluster, Connection, ErrorReply, Node
+
+MIB = 1 << 20
+# A machine that is busy with other tests shall not cause a failover.
+LEASE_MS = "2000"
+# Bytes of values in one pipeline.
+PIPELINE_BYTES = MIB // 2
+
+
+@dataclasses.dataclass(frozen=True)
+class Shape:
+    """One node: its limit in MiB, its zone, and further arguments."""
+
+    mib: float
+    zone: str = ""
+    arguments: tuple[str, ...] = ()
+
+
+def add(cluster: Cluster, shape: Shape) -> Node:
+    """Starts one more node, and waits until it answers."""
+    node = cluster.new()
+    zone = ["--zone", shape.zone] if shape.zone else []
+    node.arguments += ["--maxmemory", str(int(shape.mib * MIB)), *zone, *shape.arguments]
+    cluster.start(node)
+    return node
+
+
+@contextlib.contextmanager
+def cache(shapes: Sequence[Shape], policy: str = "allkeys-lru", *arguments: str) -> Iterator[Cluster]:
+    """A settled cluster of such nodes. None of them may panic."""
+    with Cluster(0, arguments=["--maxmemory-policy", policy, "--lease-ms", LEASE_MS, *arguments]) as cluster:
+        for shape in shapes:
+            add(cluster, shape)
+        cluster.until_settled(len(shapes))
+        yield cluster
+        for node in cluster.nodes:
+            assert "panicked" not in node.logged(), node.logged()[-3000:]
+
+
+def info(node: Node, *sections: str) -> dict[str, int]:
+    """The whole numbers in INFO of this node alone."""
+    with Connection(node.door(CLUSTER_DOOR)) as connection:
+        lines = connection("INFO", *sections).decode().split()
+    pairs = (line.split(":", 1) for line in lines if ":" in line)
+    return {name: int(value) for name, value in pairs if value.isdigit()}
+
+
+def total(cluster: Cluster, section: str, field: str) -> int:
+    """The sum of a field of INFO over all running nodes."""
+    return sum(info(node, section)[field] for node in cluster.running())
+
+
+def run(connection: Connection, commands: Iterable[Sequence[Any]]) -> list[str]:
+    """Runs commands in pipelines of bounded size. Returns their errors."""
+    errors: list[str] = []
+    batch: list[Sequence[Any]] = []
+    size = 0
+
+    def flush() -> None:
+        errors.extend(str(reply) for reply in connection.pipeline(batch) if isinstance(reply, ErrorReply))
+        batch.clear()
+
+    for command in commands:
+        batch.append(command)
+        size += sum(len(word) for word in command if isinstance(word, bytes)) + 500
+        if size >= PIPELINE_BYTES:
+            flush()
+            size = 0
+    flush()
+    return errors
+
+
+def fill(node: Node, prefix: str, count: int, size: int = 1000, *options: str) -> list[str]:
+    """Sets the keys `prefix` and a number. Returns the errors."""
+    value = b"v" * size
+    with node.connect(timeout=30) as connection:
+        return run(connection, (("SET", f"{prefix}{number}", value, *options) for number in range(count)))
+
+
+def present(node: Node, prefix: str, numbers: range) -> int:
+    """How many of the keys `prefix` and a number exist."""
+    with node.connect() as connection:
+        count: int = connection("EXISTS", *(f"{prefix}{number}" for number in numbers))
+    return count
+
+
+@contextlib.contextmanager
+def excesses(cluster: Cluster) -> Iterator[dict[str, tuple[int, int]]]:
+    """Watches the memory of the running nodes. The result has the greatest use of each, with its limit."""
+    peaks: dict[str, tuple[int, int]] = {}
+    done = threading.Event()
+
+    def look() -> None:
+        for node in cluster.running():
+            with contextlib.suppress(OSError, AttributeError):
+                memory = info(node, "memory")
+                seen = memory["used_memory_peak"], memory["maxmemory"]
+                peaks[node.name] = max(peaks.get(node.name, seen), seen)
+
+    def watch() -> None:
+        while not done.wait(0.01):
+            look()
+
+    watcher = threading.Thread(target=watch)
+    watcher.start()
+    try:
+        yield peaks
+    finally:
+        done.set()
+        watcher.join()
+    look()
+
+
+@contextlib.contextmanager
+def limits_hold(cluster: Cluster, value_size: int = 1000) -> Iterator[None]:
+    """Asserts that no node passes its limit by more than 2 %, 2 MiB, and one value for each node."""
+    with excesses(cluster) as peaks:
+        yield
+    tolerance = 2 * MIB + value_size * len(cluster.nodes)
+    assert peaks and all(used <= limit * 1.02 + tolerance for used, limit in peaks.values()), peaks
