@@ -363,6 +363,8 @@ mod tests {
         pair.source = source(&pair.node);
         pair.source.sync(&pair.topology);
         (0..1_000).for_each(|number| pair.set(&format!("k{number}")));
+        // The logs keep their records for a while.
+        (0..10).for_each(|_| pair.node.store.trim_logs());
         assert_eq!(pair.talk(), Err(Why::Lost));
     }
 

@@ -330,6 +330,7 @@ mod tests {
         /// A store of four shards that this node is primary of.
         fn new(policy: Policy) -> Self {
             let store = Store::new(4, 0);
+            store.set_log_budget(1 << 30);
             for id in 0..4 {
                 let mut shard = store.lock(ShardId(id));
                 shard.core.role = Role::Primary;
