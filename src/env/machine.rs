@@ -52,7 +52,7 @@ fn number(text: String) -> Option<u64> {
 }
 
 /// The bytes of a line such as `SwapTotal:  1024 kB`.
-fn kilobytes(text: &str, name: &str) -> Option<u64> {
+pub(super) fn kilobytes(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     let kilobytes = line.split_whitespace().next()?.parse::<u64>().ok()?;
     kilobytes.checked_mul(1024)

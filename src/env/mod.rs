@@ -6,6 +6,7 @@ pub mod clock;
 pub mod descriptors;
 pub mod files;
 pub mod machine;
+pub mod memory;
 pub mod names;
 pub mod process;
 pub mod program;

@@ -4,6 +4,8 @@ use std::fs;
 
 use sysinfo::{MemoryRefreshKind, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
+use super::memory::Pools;
+
 /// Facts about this process. What the system does not report is 0 or empty.
 #[derive(Clone, Debug, Default)]
 pub struct Process {
@@ -17,8 +19,8 @@ pub struct Process {
     pub resident: u64,
     /// Bytes of memory of the machine.
     pub total_memory: u64,
-    /// Bytes of memory that the process may have: those of the machine, or fewer if its control group or container has
-    /// a limit.
+    /// Bytes of memory that the process may have: those of the machine, or fewer if its control group or a parent of
+    /// that has a limit.
     pub memory_limit: u64,
     /// Seconds of CPU time in the kernel.
     pub cpu_system: f64,
@@ -27,7 +29,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Asks the system. Takes some tens of microseconds.
+    /// Asks the system. Takes some tenths of a millisecond.
     pub fn now() -> Self {
         let uname = rustix::system::uname();
         let text = |text: &std::ffi::CStr| text.to_string_lossy().into_owned();
@@ -52,10 +54,7 @@ impl Process {
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, wanted);
         let process = system.process(me);
         self.resident = process.map_or(0, |process| process.memory());
-        // The limit of the process' own control group: that of the system would hold for the whole machine or
-        // container.
-        let group = process.and_then(|process| process.cgroup_limits()).map(|limits| limits.total_memory);
-        self.memory_limit = group.map_or(self.total_memory, |limit| limit.min(self.total_memory));
+        self.memory_limit = Pools::find().smallest().unwrap_or(self.total_memory);
         self
     }
 }

@@ -28,7 +28,7 @@ use crate::{
         pressure::Pressure,
     },
     runtime::lock::lock,
-    store::{Access, Rules, Store},
+    store::{Access, Policy, Rules, Store},
 };
 
 /// The logs of all shards together take at most one byte in this many of `maxmemory`, even if their own budget is
@@ -192,7 +192,10 @@ impl Memory {
 
     /// The limit that the node enforces under these settings; 0 means none.
     pub fn limit(&self, settings: &Settings) -> u64 {
-        self.allowance.limit(settings.maxmemory)
+        match settings.policy == Policy::NoEviction || settings.policy.is_volatile() {
+            true => self.allowance.limit(settings.maxmemory),
+            false => self.allowance.limit_with_eviction(settings.maxmemory),
+        }
     }
 
     /// Bytes in use: what `maxmemory` limits.

@@ -38,9 +38,6 @@ const STARTS: usize = 5;
 pub(crate) enum Kind {
     /// One node of this project.
     Ringfort,
-    /// One node whose allocator asks for no large pages: it holds what it has touched, where others hold whole large
-    /// pages, as many as their threads happened to begin.
-    SmallPages,
     /// Three nodes; clients talk to one, which owns a third of the keys.
     Cluster,
     /// The oracle: redis-server, or the server in `.venv/servers` that `RINGFORT_ORACLE` names, as in `valkey`.
@@ -158,12 +155,6 @@ impl Server {
     /// Starts one node of this project with these options beside the usual ones.
     pub(crate) fn start_node(options: &[&str]) -> Result<Self, String> {
         let process = Process::start_with(Kind::Ringfort, &[], options)?;
-        Ok(Self { address: process.address, processes: vec![process], mover: None })
-    }
-
-    /// One node whose memory the system counts in small pages.
-    pub(crate) fn start_in_small_pages(options: &[&str]) -> Result<Self, String> {
-        let process = Process::start_with(Kind::SmallPages, &[], options)?;
         Ok(Self { address: process.address, processes: vec![process], mover: None })
     }
 
@@ -339,9 +330,6 @@ fn command(kind: Kind, port: u16, directory: &Path, peers: &[String]) -> Command
     command.args(["--enable-debug-command", "yes"]);
     if !peers.is_empty() {
         command.args(["--join", &peers.join(",")]);
-    }
-    if kind == Kind::SmallPages {
-        command.env("_RJEM_MALLOC_CONF", "thp:default");
     }
     command
 }
