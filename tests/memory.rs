@@ -20,8 +20,7 @@ const OVERHEAD: u64 = 60 << 20;
 const VALUE: [u8; 1_000] = [b'v'; 1_000];
 
 /// Bytes that an empty node with one event loop may touch beside its program: heap, stacks, tables. The program is left
-/// out because its size depends on the build; an optimized one adds 9 MiB. Large pages that are begun add up to 2 MiB for
-/// each core.
+/// out because its size depends on the build; an optimized one adds 9 MiB.
 const EMPTY_LIMIT: u64 = 6 << 20;
 
 /// Bytes that an idle connection may take.
@@ -88,7 +87,11 @@ fn under_noeviction_writes_are_refused_and_reads_go_on() {
         }
         assert!(written < 60_000);
     };
-    assert_eq!(refusal, b"OOM command not allowed when used memory > 'maxmemory'.");
+    assert_eq!(
+        String::from_utf8_lossy(&refusal),
+        "OOM command not allowed when used memory > 'maxmemory'. \
+         If eviction is off, turn it on with 'CONFIG SET maxmemory-policy allkeys-lru'."
+    );
     assert!(written > 15_000, "{written}");
     assert_eq!(count(&mut connection, "k", 0..written), written);
 }
@@ -144,7 +147,7 @@ fn sort_does_not_copy_what_it_sorts_by() {
 
 /// An empty node with one event loop, whatever the machine has.
 fn start_small() -> Server {
-    let server = Server::start_in_small_pages(&["--threads", "1"]).expect("the node starts");
+    let server = Server::start_node(&["--threads", "1"]).expect("the node starts");
     // The allocator returns the pages that the start has used.
     let mut held = 0;
     let settled = wait_until("an empty node takes little memory", || {

@@ -1,4 +1,5 @@
-//! Errors of commands. Clients read their texts, which are those of Redis to the letter.
+//! Errors of commands. Clients read their texts, which are those of Redis to the letter. Only the OOM
+//! error goes on after Redis' text, to say how eviction is turned on.
 
 use std::borrow::Cow;
 
@@ -30,7 +31,10 @@ pub enum CommandError {
     Arity(Cow<'static, str>),
     #[error("ERR DB index is out of range")]
     DbOutOfRange,
-    #[error("OOM command not allowed when used memory > 'maxmemory'.")]
+    #[error(
+        "OOM command not allowed when used memory > 'maxmemory'. \
+         If eviction is off, turn it on with 'CONFIG SET maxmemory-policy allkeys-lru'."
+    )]
     OutOfMemory,
     /// Any other text, its code included.
     #[error("{0}")]

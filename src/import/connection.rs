@@ -65,9 +65,7 @@ pub(super) fn is_full(text: &str) -> bool {
 
 /// The error of a cluster that is full and does not evict.
 pub(super) fn full(text: &str) -> String {
-    format!(
-        "{text} Raise it on all nodes, or have the cluster evict keys by maxmemory-policy; then begin anew"
-    )
+    format!("{text} To keep all keys, raise maxmemory on all nodes instead. Then start again")
 }
 
 /// A connection. It is of no more use after [`Error::Broken`].

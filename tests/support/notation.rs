@@ -15,7 +15,7 @@
 //! | `true`, `false` | boolean | 1, 0 |
 //! | `(123` | big number | bulk string |
 //! | `=txt:"a"` | verbatim string | bulk string |
-//! | `<int>`, `<int 1..9>`, `<bulk>`, `<bulk "a*">`, `<simple "a*">`, `<verbatim>`, `<any>` | any such reply, bounds included | |
+//! | `<int>`, `<int 1..9>`, `<bulk>`, `<bulk "a*">`, `<simple "a*">`, `<error "a*">`, `<verbatim>`, `<any>` | any such reply, bounds included | |
 //!
 //! At the top level a simple string or an error runs to the end of its line; inside others, or where spaces at its
 //! ends matter, it is quoted: `+"two words"`. A reply may go over several lines while a bracket is open.
@@ -34,6 +34,8 @@ pub(crate) enum Pattern {
     Integer(i64, i64),
     /// A simple string that the glob matches; only `*` is special.
     Simple(Vec<u8>),
+    /// An error that the glob matches; only `*` is special.
+    Error(Vec<u8>),
     /// A bulk string that the glob matches; only `*` is special.
     Bulk(Vec<u8>),
     /// A verbatim string whose text the glob matches. In RESP2, it is a bulk string.
@@ -45,9 +47,9 @@ impl Pattern {
         match (self, reply) {
             (Self::Anything, _) => true,
             (Self::Integer(low, high), Reply::Integer(n)) => (low..=high).contains(&n),
-            (Self::Simple(glob), Reply::Simple(text)) | (Self::Bulk(glob), Reply::Bulk(text)) => {
-                glob_matches(glob, text)
-            }
+            (Self::Simple(glob), Reply::Simple(text))
+            | (Self::Error(glob), Reply::Error(text))
+            | (Self::Bulk(glob), Reply::Bulk(text)) => glob_matches(glob, text),
             (Self::Verbatim(glob), Reply::Verbatim(text)) => {
                 text.strip_prefix(b"txt:").is_some_and(|text| glob_matches(glob, text))
             }
@@ -109,6 +111,7 @@ fn write_nested(out: &mut String, reply: &Reply, indent: usize) {
         Reply::Any(Pattern::Integer(i64::MIN, i64::MAX)) => return out.push_str("<int>"),
         Reply::Any(Pattern::Integer(low, high)) => return out.push_str(&format!("<int {low}..{high}>")),
         Reply::Any(Pattern::Simple(glob)) => return write_glob(out, "simple", glob),
+        Reply::Any(Pattern::Error(glob)) => return write_glob(out, "error", glob),
         Reply::Any(Pattern::Bulk(glob)) => return write_glob(out, "bulk", glob),
         Reply::Any(Pattern::Verbatim(glob)) => return write_glob(out, "verbatim", glob),
         Reply::Array(parts) => ("[", "]", nested(parts, indent)),
@@ -338,6 +341,7 @@ impl<'a> Reader<'a> {
                 let (low, high) = bounds.ok_or_else(|| format!("not a range: {range}"))?;
                 Pattern::Integer(low, high)
             }
+            ("error", glob) => Pattern::Error(Reader { rest: glob }.quoted()?),
             ("simple", "") => Pattern::Simple(b"*".to_vec()),
             ("simple", glob) => Pattern::Simple(Reader { rest: glob }.quoted()?),
             ("bulk", "") => Pattern::Bulk(b"*".to_vec()),

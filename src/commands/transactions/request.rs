@@ -218,7 +218,8 @@ impl<'a> Transaction<'a> {
 
 /// The error of a transaction that needs memory where there is none.
 pub const NO_MEMORY: CommandError = CommandError::other(
-    "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
+    "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'. \
+     If eviction is off, turn it on with 'CONFIG SET maxmemory-policy allkeys-lru'.",
 );
 
 #[cfg(test)]

@@ -238,7 +238,7 @@ fn what_a_command_changes_holds_for_the_next_one_of_its_pipeline() {
     let (_, after) = hello.split_once("*0 ").unwrap();
     assert_eq!(before, "+OK +OK $-1 +OK ");
     let unknown = "-ERR unknown command 'EVALX', with args beginning with:  ";
-    let refused = "-OOM command not allowed when used memory > 'maxmemory'. ";
+    let refused = format!("-{} ", CommandError::OutOfMemory);
     assert_eq!(after, format!("_ +OK $1 1 {unknown}$1 1 +OK {refused}+OK +OK +OK _ +OK $1 5 +OK "));
     assert_eq!(left, encoded("SET k 6").len());
     assert_eq!(Bench::new(&node).pipe(&["GET k"]).1, "$1 5 ");
