@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use super::tls::TlsArgs;
-use crate::import::{Address, Connection, Error};
+use crate::{
+    control::report::Report,
+    import::{Address, Connection, Error},
+};
 
 /// How long the node may take to answer.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -23,6 +26,11 @@ pub(super) struct Client(Connection);
 
 impl Client {
     pub(super) fn connect(address: &str, login: Login<'_>) -> Result<Self, String> {
+        Self::open(&Self::address(address, login)?)
+    }
+
+    /// The address of a node, with all that is needed to log in there.
+    pub(super) fn address(address: &str, login: Login<'_>) -> Result<Address, String> {
         let mut address: Address = address.parse()?;
         address.user = login.user.map(str::to_owned).or(address.user);
         address.password = login.password.map(str::to_owned).or(address.password);
@@ -31,7 +39,7 @@ impl Client {
             address.password.get_or_insert_default();
         }
         address.tls = login.tls.with_node(&address);
-        Self::open(&address)
+        Ok(address)
     }
 
     pub(super) fn open(address: &Address) -> Result<Self, String> {
@@ -40,6 +48,12 @@ impl Client {
             Err(Error::Refused { text, .. }) => Err(text),
             Err(error) => Err(format!("cannot reach {error}; is a node running there? name one by --node")),
         }
+    }
+
+    /// Asks the node for its report.
+    pub(super) fn report(&mut self) -> Result<Report, String> {
+        let text = self.call(&["RINGFORT", "REPORT"])?;
+        serde_json::from_str(&text).map_err(|error| format!("its report cannot be read: {error}"))
     }
 
     /// Sends a command and returns its reply as text.

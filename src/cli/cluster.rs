@@ -9,6 +9,7 @@ use super::{
     client::{Client, Login},
     events,
     tls::TlsArgs,
+    usage,
 };
 use crate::control::status::{NodeStatus, Status};
 
@@ -40,7 +41,7 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Shows nodes, roles, shards, lag, and who leads
+    /// Shows nodes, roles, shards, lag, who leads, and the keys and memory of each node
     Status,
     /// Shows what happened to the cluster: nodes lost and back, failovers, changed settings, snapshots
     Events {
@@ -71,14 +72,14 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     let login = Login { user: args.user.as_deref(), password: args.password.as_deref(), tls: &args.tls };
     let mut client = Client::connect(&args.node, login)?;
     match &args.action {
-        Action::Status => show(&mut client, args.json),
+        Action::Status => show(&mut client, login, args.json),
         Action::Events { follow } => {
             let form = events::Form { json: args.json, follow: *follow };
             events::show(client, login, form)
         }
         Action::Drain { target, undo: true } => {
             client.call(&["RINGFORT", "UNDRAIN", target])?;
-            done(&mut client, args.json, "The node gets shards again.")
+            done(&mut client, login, args.json, "The node gets shards again.")
         }
         Action::Drain { target, undo: false } => {
             client.call(&["RINGFORT", "DRAIN", target])?;
@@ -87,16 +88,16 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
                 left if has_heir(status, target) => Ok(left),
                 _ => Err(NO_HEIR.into()),
             })?;
-            done(&mut client, args.json, "The node holds nothing any more and can be removed.")
+            done(&mut client, login, args.json, "The node holds nothing any more and can be removed.")
         }
         Action::Remove { target } => {
             client.call(&["RINGFORT", "REMOVE", target])?;
-            done(&mut client, args.json, "The node is forgotten.")
+            done(&mut client, login, args.json, "The node is forgotten.")
         }
         Action::Rebalance => {
             client.call(&["RINGFORT", "REBALANCE"])?;
             wait(&mut client, args.json, "moving", |status| Ok(status.moves_left))?;
-            done(&mut client, args.json, "Every shard is where it belongs.")
+            done(&mut client, login, args.json, "Every shard is where it belongs.")
         }
         Action::Recover => {
             client.call(&["RINGFORT", "RECOVER"])?;
@@ -104,6 +105,7 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
             wait(&mut client, args.json, "recovering", |status| Ok(status.shards - served(status)))?;
             done(
                 &mut client,
+                login,
                 args.json,
                 "The node serves every shard, with all that it had. Empty the data directories of the others before they are \
                  started again.",
@@ -148,9 +150,9 @@ fn read(text: &str) -> Result<Status, String> {
     serde_json::from_str(text).map_err(|error| format!("the node's status cannot be read: {error}"))
 }
 
-fn done(client: &mut Client, json: bool, text: &str) -> Result<(), String> {
+fn done(client: &mut Client, login: Login<'_>, json: bool, text: &str) -> Result<(), String> {
     if json {
-        return show(client, true);
+        return show(client, login, true);
     }
     println!("{text}");
     Ok(())
@@ -180,18 +182,19 @@ fn wait(
     }
 }
 
-fn show(client: &mut Client, json: bool) -> Result<(), String> {
+fn show(client: &mut Client, login: Login<'_>, json: bool) -> Result<(), String> {
     let text = client.call(&["RINGFORT", "STATUS"])?;
     let status = read(&text)?;
+    let figures = usage::gather(client, &status, login);
     match json {
-        true => println!("{text}"),
-        false => print!("{}", table(&status)),
+        true => println!("{}", usage::add_to_json(&text, &figures)?),
+        false => print!("{}", table(&status, &figures)),
     }
     check_majority(&status)
 }
 
-/// The status as a table of at most 100 columns.
-fn table(status: &Status) -> String {
+/// The status as tables of at most 100 columns.
+fn table(status: &Status, figures: &[usage::Figures]) -> String {
     let mut text = format!(
         "cluster {}  version {}  {} shards: {} without primary, {} short of copies, {} moves left\n\n",
         &status.cluster[..8],
@@ -224,6 +227,8 @@ fn table(status: &Status) -> String {
             lag(node.lag),
         ));
     }
+    text.push('\n');
+    text.push_str(&usage::table(&status.nodes, figures));
     if status.mixed {
         text.push_str("\nwhat is new in this release waits until all nodes are there and run it\n");
     }
@@ -234,7 +239,7 @@ fn table(status: &Status) -> String {
     text
 }
 
-fn shorten(text: &str, most: usize) -> String {
+pub(super) fn shorten(text: &str, most: usize) -> String {
     match text.char_indices().rev().nth(most.saturating_sub(2)) {
         Some((start, _)) if text.chars().count() > most => format!("…{}", &text[start..]),
         _ => text.to_owned(),
@@ -331,7 +336,7 @@ mod tests {
 
     #[test]
     fn the_table_fits_100_columns() {
-        let text = table(&crowded());
+        let text = table(&crowded(), &[usage::Figures::default()]);
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
         assert!(text.contains("leads") && text.contains(":65535"));
     }

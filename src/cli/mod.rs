@@ -12,6 +12,7 @@ mod restore;
 mod server;
 mod tls;
 mod transfer;
+mod usage;
 
 use std::process::ExitCode;
 

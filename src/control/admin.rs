@@ -82,7 +82,7 @@ impl Control {
     pub(super) async fn administer(self: &Arc<Self>, what: Admin) -> Result<String, String> {
         match what {
             Admin::Status => Ok(status::json(&self.node, &self.council)),
-            Admin::Report => Ok(report::json(&self.node, &self.beats)),
+            Admin::Report => Ok(report::json(&self.node, &self.beats, self.usage())),
             Admin::Events(after) => Ok(events::json(&self.node, after)),
             Admin::Note(text) => {
                 self.ask(Change::Note { kind: Kind::Note, node: None, text: events::cut(text) }).await

@@ -21,6 +21,7 @@ pub mod status;
 mod survey;
 pub mod transport;
 mod upgrade;
+pub mod usage;
 mod users;
 
 use std::{
@@ -152,6 +153,7 @@ pub struct Control {
     removed: Notify,
     /// Held by whoever looks after a slot rule that this node has proposed.
     slot_rule: tokio::sync::Mutex<()>,
+    oom_history: Mutex<usage::OomHistory>,
 }
 
 /// Starts all tasks of the control thread, within its runtime.
@@ -170,6 +172,7 @@ pub fn start(start: Start) -> Arc<Control> {
         unresolved: Notify::new(),
         removed: Notify::new(),
         slot_rule: tokio::sync::Mutex::default(),
+        oom_history: Mutex::default(),
     });
     tasks::control("names", Arc::clone(&control).resolve_forever());
     tasks::control("topology", Arc::clone(&control).follow_topology());
@@ -180,6 +183,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("conductor", Arc::clone(&control).conduct());
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
+    tasks::control("oom errors", Arc::clone(&control).watch_oom_errors());
     tasks::control("majority", Arc::clone(&control).watch_majority());
     control
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::beats::Beats;
+use super::{beats::Beats, usage::Usage};
 use crate::{
     env::{machine::Machine, process::Process, program},
     node::Node,
@@ -24,6 +24,9 @@ pub struct Report {
     pub memory: u64,
     /// `maxmemory`; 0 is no limit.
     pub maxmemory: u64,
+    /// Its keys and its memory; `None` if the node is too old to report them.
+    #[serde(default)]
+    pub usage: Option<Usage>,
     /// `maxclients`.
     pub maxclients: usize,
     /// What `maxclients` may be at most, because of the limit of open files.
@@ -45,7 +48,7 @@ pub fn certificate_left(node: &Node) -> Option<u64> {
 }
 
 /// The node's report, as JSON.
-pub(super) fn json(node: &Node, beats: &Beats) -> String {
+pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
     let settings = node.config.load();
     let anybody = node.users.default_user();
     let report = Report {
@@ -54,6 +57,7 @@ pub(super) fn json(node: &Node, beats: &Beats) -> String {
         machine: Machine::now(),
         memory: Process::now().memory_limit,
         maxmemory: settings.maxmemory,
+        usage: Some(usage),
         maxclients: settings.maxclients,
         most_clients: node.config.most_clients(),
         is_open: !settings.protected_mode && anybody.is_on && anybody.needs_no_password,

@@ -110,6 +110,8 @@ pub struct Tallies {
     before: Mutex<Vec<Sum>>,
     /// How many error replies of each code clients got.
     errors: Mutex<BTreeMap<String, u64>>,
+    /// How many of them refused a command or a transaction at the memory limit. It is never reset.
+    out_of_memory: AtomicU64,
 }
 
 impl Tallies {
@@ -136,6 +138,10 @@ impl Tallies {
 
     /// Counts an error reply.
     pub fn note_error(&self, reply: &[u8]) {
+        let cause = reply.strip_prefix(b"-EXECABORT Transaction discarded because of: ").or(reply.get(1..));
+        if cause.is_some_and(|cause| cause.starts_with(b"OOM command not allowed")) {
+            self.out_of_memory.fetch_add(1, Relaxed);
+        }
         let code = String::from_utf8_lossy(code(reply));
         let mut errors = lock(&self.errors);
         if let Some(count) = errors.get_mut(&*code) {
@@ -148,6 +154,11 @@ impl Tallies {
     /// How many error replies there were of each code since the last reset.
     pub fn errors(&self) -> BTreeMap<String, u64> {
         lock(&self.errors).clone()
+    }
+
+    /// How many commands and transactions were refused at the memory limit since the node started.
+    pub fn out_of_memory(&self) -> u64 {
+        self.out_of_memory.load(Relaxed)
     }
 
     /// Begins again at zero.
@@ -196,6 +207,15 @@ mod tests {
         tallies.reset();
         one.call(2, 9);
         assert_eq!(tallies.sums()[1..], [sum(0, 0, 0, 0), sum(1, 9, 0, 0)]);
+    }
+
+    #[test]
+    fn only_refusals_at_the_memory_limit_count_as_out_of_memory() {
+        let tallies = Tallies::default();
+        tallies.note_error(b"-OOM the script needs more memory than it may use");
+        tallies.note_error(b"-OOM command not allowed when used memory > 'maxmemory'.");
+        tallies.note_error(b"-EXECABORT Transaction discarded because of: OOM command not allowed when used");
+        assert_eq!(tallies.out_of_memory(), 2);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 import json
 import subprocess
 
-from nodes import PATIENCE, Cluster
+from nodes import CLUSTER_DOOR, PATIENCE, Cluster, Connection
 
 
 def doctor(cluster, *arguments):
@@ -43,6 +43,37 @@ def test_what_the_doctor_says_is_gone_once_it_is_done():
         cluster.nodes[2].kill()
         cluster.until_dead(cluster.nodes[2], cluster.nodes[0])
         assert f"{cluster.nodes[2].name} is gone" in findings(cluster)
+
+
+def test_refused_writes_are_found_until_eviction_is_turned_on():
+    with Cluster(1, arguments=["--maxmemory", "8mb"]) as cluster, cluster.nodes[0].connect() as client:
+        assert not any("OOM" in what for what in findings(cluster))
+        refused = sum(client("SET", key, "v" * 50_000) != "OK" for key in range(300))
+        found = findings(cluster)
+        what = f"writes were refused with OOM in the last five minutes ({refused})"
+        evict = found[f"{what}, and memory is full: {cluster.nodes[0].name}"][0]
+        assert evict.endswith(" config set maxmemory-policy allkeys-lru")
+        subprocess.run(evict.split(), check=True, capture_output=True)
+        assert not any("OOM" in what for what in findings(cluster))
+
+
+def test_zones_limits_and_weights_that_waste_memory_are_found():
+    with Cluster(0) as cluster:
+        for zone, weight in [("a", 1), ("a", 3), ("b", 4)]:
+            cluster.arguments = ["--zone", zone, "--weight", str(weight), "--maxmemory", "20mb", "--shards", "32"]
+            cluster.add()
+        cluster.until_settled(3)
+        _, heavy, lone = cluster.nodes
+
+        def wasted(lone_limit):
+            with Connection(lone.door(CLUSTER_DOOR)) as client:
+                assert client("CONFIG", "SET", "maxmemory", lone_limit) == "OK"
+            return [what for what in findings(cluster) if what.startswith(("unequal", "weights"))]
+
+        assert wasted("20mb") == ["unequal zones leave 33 % of the memory unused: a has 40 MB, b has 20 MB"]
+        limits, weights = wasted("120mb")
+        assert limits == f"unequal limits leave 50 % of the memory unused: {lone.name} can fill 40 of its 120 MB"
+        assert weights.startswith(f"weights disagree with limits: {heavy.name} has "), weights
 
 
 def test_a_node_of_another_build_is_named(tmp_path):

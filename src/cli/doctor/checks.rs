@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use super::{capacity, memory};
 use crate::control::{
     report::Report,
     status::{NodeStatus, Status},
@@ -74,16 +75,20 @@ const CHECKS: &[Check] = &[
     unserved,
     silent,
     gone,
+    memory::refused_writes,
     short_of_copies,
     spare,
     open,
     old_secret,
     certificate,
-    memory,
-    unlimited,
+    memory::overbooked,
+    memory::unlimited,
+    capacity::unequal_limits,
+    capacity::unequal_zones,
+    capacity::unequal_shares,
     swapped,
     overcommit,
-    huge_pages,
+    memory::huge_pages,
     clocks,
     released,
     versions,
@@ -98,25 +103,25 @@ pub(super) fn find(cluster: &Cluster) -> Vec<Finding> {
     CHECKS.iter().filter_map(|check| check(cluster)).collect()
 }
 
-fn finding(what: String, why: &'static str, mend: impl Into<String>) -> Option<Finding> {
+pub(super) fn finding(what: String, why: &'static str, mend: impl Into<String>) -> Option<Finding> {
     Some(Finding { what, why, mend: vec![mend.into()] })
 }
 
 impl Cluster {
-    fn reports(&self) -> impl Iterator<Item = (&str, &Report)> {
+    pub(super) fn reports(&self) -> impl Iterator<Item = (&str, &Report)> {
         self.nodes
             .iter()
             .filter_map(|patient| Some((patient.node.address.as_str(), patient.report.as_ref().ok()?)))
     }
 
     /// `redis-cli` for the node at this address.
-    fn at(&self, address: &str) -> String {
+    pub(super) fn at(&self, address: &str) -> String {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, "6379"));
         format!("{} -h {host} -p {port}", self.redis_cli)
     }
 
     /// The addresses of the nodes whose report is like this, with commas between; `None` if there are none.
-    fn those(&self, is: impl Fn(&Report) -> bool) -> Option<String> {
+    pub(super) fn those(&self, is: impl Fn(&Report) -> bool) -> Option<String> {
         let found: Vec<&str> =
             self.reports().filter(|(_, report)| is(report)).map(|(address, _)| address).collect();
         (!found.is_empty()).then(|| found.join(", "))
@@ -224,64 +229,6 @@ fn certificate(cluster: &Cluster) -> Option<Finding> {
     )
 }
 
-/// Whether the nodes of one machine may take more memory than it has, or than their control group may.
-fn memory(cluster: &Cluster) -> Option<Finding> {
-    let (nodes, limit, memory) = cluster.machines().into_iter().find_map(|nodes| {
-        let alone = nodes.iter().find(|(_, report)| report.maxmemory > report.memory);
-        let nodes = alone.map_or(nodes.clone(), |node| vec![*node]);
-        let limit = nodes.iter().fold(0, |sum: u64, (_, report)| sum.saturating_add(report.maxmemory));
-        let memory = nodes.iter().map(|(_, report)| report.memory).max()?;
-        (limit > memory).then_some((nodes, limit, memory))
-    })?;
-    let addresses: Vec<&str> = nodes.iter().map(|(address, _)| *address).collect();
-    Some(Finding {
-        what: format!(
-            "maxmemory allows {} MB, and there are {} MB: {}",
-            limit >> 20,
-            memory >> 20,
-            addresses.join(", ")
-        ),
-        why: "The system ends the process when there is no memory left",
-        mend: cluster.set_limits(|report| nodes.iter().any(|(_, other)| std::ptr::eq(*other, report))),
-    })
-}
-
-fn unlimited(cluster: &Cluster) -> Option<Finding> {
-    let is_unlimited = |report: &Report| report.maxmemory == 0;
-    Some(Finding {
-        what: format!("no limit of memory is set: {}", cluster.those(is_unlimited)?),
-        why: "Without maxmemory nothing is evicted or refused, and the system ends the process when there is no memory left",
-        mend: cluster.set_limits(is_unlimited),
-    })
-}
-
-impl Cluster {
-    /// The nodes that have reported, by machine. A node whose machine has no name counts for itself.
-    fn machines(&self) -> Vec<Vec<(&str, &Report)>> {
-        let mut machines = BTreeMap::<&str, Vec<_>>::new();
-        for (address, report) in self.reports() {
-            machines
-                .entry(report.machine.boot.as_deref().unwrap_or(address))
-                .or_default()
-                .push((address, report));
-        }
-        machines.into_values().collect()
-    }
-
-    /// The commands that give some nodes a limit of memory which fits: three quarters of the machine's memory for all nodes
-    /// on it together.
-    fn set_limits(&self, is_meant: impl Fn(&Report) -> bool) -> Vec<String> {
-        let mut commands = Vec::new();
-        for nodes in self.machines() {
-            for (address, report) in nodes.iter().filter(|(_, report)| is_meant(report)) {
-                let fitting = ((report.memory / 4 * 3 / nodes.len() as u64) >> 20).max(1);
-                commands.push(format!("{} config set maxmemory {fitting}mb", self.at(address)));
-            }
-        }
-        commands
-    }
-}
-
 fn swapped(cluster: &Cluster) -> Option<Finding> {
     let may_swap = |report: &Report| {
         let machine = &report.machine;
@@ -303,16 +250,6 @@ fn overcommit(cluster: &Cluster) -> Option<Finding> {
         ),
         "A node that is refused memory ends at once",
         "sysctl vm.overcommit_memory=0",
-    )
-}
-
-fn huge_pages(cluster: &Cluster) -> Option<Finding> {
-    let always = |report: &Report| report.machine.huge_pages.as_deref() == Some("always");
-    finding(
-        format!("transparent huge pages are used for everything: {}", cluster.those(always)?),
-        "One small value then keeps 2 MB in use, so a node takes more memory than maxmemory allows for, and commands wait \
-         while pages are put together",
-        "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled",
     )
 }
 
@@ -375,7 +312,7 @@ fn zones(cluster: &Cluster) -> Option<Finding> {
     let zone = *zones.first()?;
     (cluster.nodes.len() > 1 && zones.len() == 1 && !zone.is_empty()).then_some(())?;
     finding(
-        format!("all nodes are in the zone {zone}"),
+        format!("all nodes are in the zone {}", zone.escape_debug()),
         "What ends the zone ends the whole cluster, with all copies of its data",
         format!(
             "ringfort server --zone OTHER --join {} # on a machine elsewhere",
@@ -405,12 +342,12 @@ fn somaxconn(cluster: &Cluster) -> Option<Finding> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use crate::env::machine::Machine;
+    use crate::{control::usage::Usage, env::machine::Machine};
 
     /// Three nodes on three machines, and nothing to find.
-    fn well() -> Cluster {
+    pub(in crate::cli::doctor) fn well() -> Cluster {
         let nodes: Vec<NodeStatus> = ["a", "b", "c"]
             .map(|name| NodeStatus {
                 id: name.repeat(40),
@@ -421,9 +358,9 @@ mod tests {
                 zone: String::new(),
                 weight: 1,
                 votes: true,
-                primary_of: 86,
-                replica_of: 86,
-                in_sync: 86,
+                primary_of: 85,
+                replica_of: 85,
+                in_sync: 85,
                 awaited_for: 0,
                 lag: 0,
             })
@@ -444,6 +381,7 @@ mod tests {
                 machine,
                 memory: 8 << 30,
                 maxmemory: 6 << 30,
+                usage: Some(Usage { limit: 6 << 30, policy: "noeviction".into(), ..Usage::default() }),
                 maxclients: CLIENTS,
                 most_clients: Some(CLIENTS),
                 is_open: false,
@@ -473,13 +411,13 @@ mod tests {
     }
 
     /// The only finding after a change of the report of node b.
-    fn with(change: impl Fn(&mut Report)) -> String {
+    pub(in crate::cli::doctor) fn with(change: impl Fn(&mut Report)) -> String {
         let mut cluster = well();
         change(cluster.nodes[1].report.as_mut().expect("it has one"));
         only(&cluster)
     }
 
-    fn only(cluster: &Cluster) -> String {
+    pub(in crate::cli::doctor) fn only(cluster: &Cluster) -> String {
         let found = find(cluster);
         let [Finding { what, .. }] = &found[..] else { panic!("{found:#?}") };
         what.clone()
@@ -492,8 +430,6 @@ mod tests {
 
     #[test]
     fn each_setting_of_a_machine_is_a_finding_of_its_own() {
-        let always = with(|report| report.machine.huge_pages = Some("always".into()));
-        assert_eq!(always, "transparent huge pages are used for everything: b:6379");
         assert!(with(|report| report.machine.somaxconn = Some(128)).contains("somaxconn"));
         assert!(with(|report| report.machine.overcommit = Some(2)).contains("vm.overcommit_memory is 2"));
         assert_eq!(
@@ -545,24 +481,6 @@ mod tests {
             found.iter().any(|finding| finding.what == "not all nodes run this release yet: c:6379"),
             "{found:?}"
         );
-    }
-
-    #[test]
-    fn limits_of_memory_are_held_against_the_machine_of_all_nodes_on_it() {
-        assert_eq!(
-            with(|report| report.maxmemory = 9 << 30),
-            "maxmemory allows 9216 MB, and there are 8192 MB: b:6379"
-        );
-        assert_eq!(with(|report| report.maxmemory = 0), "no limit of memory is set: b:6379");
-        let mut cluster = well();
-        for patient in &mut cluster.nodes[1..] {
-            patient.report.as_mut().expect("it has one").machine.boot = Some("one".into());
-        }
-        let found = find(&cluster);
-        assert_eq!(found[0].what, "maxmemory allows 12288 MB, and there are 8192 MB: b:6379, c:6379");
-        let commands =
-            ["b", "c"].map(|host| format!("redis-cli --tls -h {host} -p 6379 config set maxmemory 3072mb"));
-        assert_eq!(found[0].mend, commands);
     }
 
     #[test]

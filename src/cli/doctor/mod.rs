@@ -1,6 +1,8 @@
 //! `ringfort doctor`: says what is wrong with a cluster and its machines, and what to do about it.
 
+mod capacity;
 mod checks;
+mod memory;
 
 use std::process::ExitCode;
 
@@ -10,7 +12,6 @@ use super::{
     cluster::status,
     tls::TlsArgs,
 };
-use crate::control::report::Report;
 
 /// There is nothing to do.
 const WELL: u8 = 0;
@@ -63,18 +64,14 @@ fn look(mut client: Client, login: Login<'_>) -> Result<Cluster, String> {
     let alive = status.nodes.iter().filter(|node| node.state != "dead");
     let nodes = alive.map(|node| {
         let report = match node.id == status.asked {
-            true => report(&mut client),
-            false => Client::connect(&node.address_for(login.tls.tls), login)
-                .and_then(|mut other| report(&mut other)),
+            true => client.report(),
+            false => {
+                Client::connect(&node.address_for(login.tls.tls), login).and_then(|mut other| other.report())
+            }
         };
         Patient { node: node.clone(), report }
     });
     Ok(Cluster { nodes: nodes.collect(), status, redis_cli: login.tls.redis_cli() })
-}
-
-fn report(client: &mut Client) -> Result<Report, String> {
-    let text = client.call(&["RINGFORT", "REPORT"])?;
-    serde_json::from_str(&text).map_err(|error| format!("its report cannot be read: {error}"))
 }
 
 fn text(nodes: usize, findings: &[Finding]) -> String {

@@ -1,0 +1,111 @@
+//! What a node holds and whether it refuses writes: the part of its report that `ringfort cluster status` shows and
+//! `ringfort doctor` checks.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::Control;
+use crate::{
+    node::Node,
+    runtime::{lock::lock, ticks},
+    store::Policy,
+};
+
+/// How often the count of OOM errors is sampled.
+const SAMPLE: Duration = Duration::from_secs(1);
+
+/// Samples that are kept: five minutes.
+const SAMPLES: usize = 300;
+
+/// The keys and the memory of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Keys in the shards that it is primary of.
+    pub keys: u64,
+    /// Bytes that count towards its limit.
+    pub used: u64,
+    /// The part of these that replicas of other nodes' shards take.
+    pub replicas: u64,
+    /// `maxmemory`, or the automatic limit if that is not set; 0 if there is neither.
+    pub limit: u64,
+    /// `maxmemory-policy`.
+    pub policy: String,
+    /// OOM errors that its clients got in the last five minutes, and since `maxmemory` or its policy was changed.
+    pub refused: u64,
+}
+
+/// Recent samples of the count of OOM errors.
+#[derive(Debug, Default)]
+pub(super) struct OomHistory {
+    counts: VecDeque<u64>,
+    /// The limit and the policy under which they were taken.
+    settings: Option<(u64, Policy)>,
+}
+
+impl OomHistory {
+    fn sample(&mut self, count: u64, settings: (u64, Policy)) {
+        self.recent(count, settings);
+        if self.counts.len() == SAMPLES {
+            self.counts.pop_front();
+        }
+        self.counts.push_back(count);
+    }
+
+    /// The errors since the oldest sample. A change of the settings starts the history again, since it is the remedy.
+    fn recent(&mut self, count: u64, settings: (u64, Policy)) -> u64 {
+        if self.settings.replace(settings) != Some(settings) {
+            self.counts = [count].into();
+        }
+        self.counts.front().map_or(0, |oldest| count.saturating_sub(*oldest))
+    }
+}
+
+/// The count of OOM errors, and the settings that cause them.
+fn observe(node: &Node) -> (u64, (u64, Policy)) {
+    let settings = node.config.load();
+    (node.tallies.out_of_memory(), (settings.maxmemory, settings.policy))
+}
+
+impl Control {
+    /// Samples the count of OOM errors for as long as the node runs.
+    pub(super) async fn watch_oom_errors(self: Arc<Self>) {
+        loop {
+            let (count, settings) = observe(&self.node);
+            lock(&self.oom_history).sample(count, settings);
+            ticks::tick(SAMPLE).await;
+        }
+    }
+
+    /// The keys and the memory of this node. Locks no shard.
+    pub(super) fn usage(&self) -> Usage {
+        let Node { store, memory, .. } = &*self.node;
+        let (count, settings @ (maxmemory, policy)) = observe(&self.node);
+        Usage {
+            keys: store.primary_keys() as u64,
+            used: memory.used(store),
+            replicas: store.used_by_copies() as u64,
+            limit: memory.allowance().expected_limit(maxmemory),
+            policy: policy.name().into(),
+            refused: lock(&self.oom_history).recent(count, settings),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_count_until_they_are_old_or_the_settings_change() {
+        let (mut history, settings) = (OomHistory::default(), (100, Policy::NoEviction));
+        history.sample(0, settings);
+        assert_eq!(history.recent(7, settings), 7);
+        (1..SAMPLES).for_each(|_| history.sample(7, settings));
+        assert_eq!(history.recent(7, settings), 7);
+        history.sample(7, settings);
+        assert_eq!(history.recent(9, settings), 2);
+        assert_eq!(history.recent(9, (100, Policy::AllKeysLru)), 0);
+        assert_eq!(history.recent(10, (100, Policy::AllKeysLru)), 1);
+    }
+}
