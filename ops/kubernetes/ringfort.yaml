@@ -105,9 +105,12 @@ spec:
             # For `ringfort cluster` inside the pod.
             - name: RINGFORT_PASSWORD
               value: $(RINGFORT_REQUIREPASS)
-            # A quarter less than the container may have.
+            # Of the container's limit below. The rest is for the buffers of clients, and for overhead.
             - name: RINGFORT_MAXMEMORY
-              value: 1536mb
+              value: 75%
+            # A cache. With noeviction, a full cluster keeps all keys and refuses writes.
+            - name: RINGFORT_MAXMEMORY_POLICY
+              value: allkeys-lru
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

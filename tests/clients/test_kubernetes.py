@@ -116,6 +116,9 @@ def come_back(cluster, names, *pods):
 def test_pods_found_a_cluster_together_and_keep_its_keys_when_their_addresses_change(pods):
     cluster, names = pods
     assert len({pod.status()["cluster"] for pod in cluster.nodes}) == 1
+    with cluster.nodes[0].connect() as client:
+        assert client("CONFIG", "GET", "maxmemory-policy")[1] == b"allkeys-lru"
+        assert client("CONFIG", "GET", "maxmemory")[1] != b"0"
     write(cluster.nodes[0], "first")
     for pod in cluster.nodes:
         # What the manifest has Kubernetes run before it stops a pod.

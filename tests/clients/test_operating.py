@@ -289,6 +289,9 @@ def test_the_printed_command_brings_a_node_back_from_any_folder(tmp_path):
             assert any("Ctrl-C stops it." in line for line in printed)
             assert "has founded a new, empty cluster" in (here / "data/1.log").read_text()
             with Connection(("127.0.0.1", first)) as client:
+                assert client("CONFIG", "GET", "maxmemory")[1] == b"%d" % (256 << 20)
+                assert client("CONFIG", "GET", "maxmemory-policy")[1] == b"allkeys-lru"
+                assert client("CONFIG", "SET", "maxmemory-policy", "volatile-lru") == "OK"
                 assert client("SET", "key", "value") == "OK"
                 # So that it is not lost with the node.
                 assert client("WAIT", 1, 10_000) == 1
@@ -301,6 +304,7 @@ def test_the_printed_command_brings_a_node_back_from_any_folder(tmp_path):
             back.until_answers()
             with back.connect() as client:
                 assert client("GET", "key") == b"value"
+                assert client("CONFIG", "GET", "maxmemory-policy")[1] == b"volatile-lru"
             assert len(back.status()["nodes"]) == 3 and list(elsewhere.iterdir()) == []
         finally:
             if back:
