@@ -16,7 +16,7 @@ FUZZ := fuzz/.manifest
 # What checks the dependencies, where scripts/setup has put it or the system has it; empty: it is missing.
 DENY = $(shell PATH="$$PATH:.venv/deny/bin" command -v cargo-deny)
 # Python modules whose types `make lint` checks, and programs, whose names do not end in .py.
-PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py listeners.py machine.py network.py nodes.py writers.py) \
+PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py groups.py listeners.py machine.py network.py nodes.py writers.py) \
 	$(addprefix tests/frameworks/,celery_tasks.py programs.py rq_jobs.py)
 PROGRAMS = $(shell grep -rlI 'env python3' benches scripts)
 # How often `make faults` lets nodes come and go; `make test` does it once.
@@ -31,7 +31,7 @@ setup: ## Installs what the tests need and the machine lacks
 build: ## Builds the server: target/release/ringfort, and its symbols beside it
 	@scripts/build
 
-run: ## Builds the server and starts three nodes on 6379, 6380 and 6381 until Ctrl-C; with TLS=1, encrypted
+run: ## Builds the server and starts a cache of three nodes on 6379, 6380 and 6381 until Ctrl-C; with TLS=1, encrypted
 	@scripts/run-cluster --check-ports
 	@scripts/build
 	@exec scripts/run-cluster $(if $(TLS),--tls)

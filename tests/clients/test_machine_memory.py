@@ -1,0 +1,157 @@
+"""A node and the memory of its machine: it is not killed without `maxmemory`, and resident memory follows the data."""
+
+import contextlib
+import itertools
+import os
+import pathlib
+import subprocess
+
+import pytest
+
+from groups import EmulatedGroup, RealGroup, memory
+from nodes import ROOT, Cluster, ErrorReply
+
+MIB = 1 << 20
+GROUP = 256 * MIB
+# Of the 25 MB that an empty node may take, an optimised program and its libraries take 12. Those of a debug build
+# take more, so the tests look at the rest. A debug build has 3 MB more of tables in it.
+EMPTY = 16 * MIB
+EVICT = "CONFIG SET maxmemory-policy allkeys-lru"
+# A lease that outlasts a machine which is busy with other tests.
+PATIENT = ["--lease-ms", "5000"]
+NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def emulation(tmp_path_factory):
+    library = tmp_path_factory.mktemp("emulation") / "emulation.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/clients/emulation.c"], check=True)
+    return library
+
+
+@pytest.fixture
+def emulated_group(tmp_path, emulation):
+    with contextlib.closing(EmulatedGroup(GROUP, tmp_path, emulation)) as group:
+        yield group
+
+
+@pytest.fixture
+def group(request):
+    try:
+        real = RealGroup(GROUP)
+    except OSError:
+        real = None
+    with contextlib.closing(real) if real else contextlib.nullcontext():
+        yield real or request.getfixturevalue("emulated_group")
+
+
+@contextlib.contextmanager
+def started(count=1, prefix=(), arguments=()):
+    with Cluster(0, arguments=[*PATIENT, *arguments]) as cluster:
+        cluster.place = lambda number: (*cluster.on_this_machine(number)[:2], prefix)
+        for _ in range(count):
+            cluster.add()
+        cluster.until_settled(count)
+        yield cluster
+
+
+def write(node, total, size):
+    """Writes `total` bytes in new keys with values of `size` bytes. Returns the errors."""
+    value, batch, errors = b"v" * size, max(1, MIB // size), []
+    with node.connect(timeout=60) as client:
+        for _ in range(total // (batch * size)):
+            replies = client.pipeline([("SET", next(NUMBERS), value) for _ in range(batch)])
+            errors += [str(reply) for reply in replies if isinstance(reply, ErrorReply)]
+    return errors
+
+
+def figures(cluster):
+    return cluster.operate(cluster.nodes[0], "status")["nodes"]
+
+
+def check_defaults(group, count):
+    """Writes more than fits into the group, first without eviction and then with it."""
+    # Few shards settle soon.
+    with started(count, group.prefix, ["--shards", "32"]) as cluster:
+        first, copies = cluster.nodes[0], min(count, 2)
+        cluster.until("the log names the limit", lambda: "maxmemory is not set" in first.logged())
+        assert "is running out" not in first.logged()
+        errors = write(first, 240 * MIB // copies, 50_000)
+        assert errors and errors[0].startswith("OOM command not allowed when used memory > 'maxmemory'. "), errors[:1]
+        assert EVICT in errors[0]
+        assert any("is running out" in node.logged() for node in cluster.nodes)
+        nodes = figures(cluster)
+        assert sum(node["used_memory"] for node in nodes) > GROUP // 2, nodes
+        assert all(node["maxmemory"] == 0 and 0 < node["memory_limit"] < GROUP for node in nodes), nodes
+
+        with first.connect() as client:
+            assert client(*EVICT.split()) == "OK"
+        assert write(first, 64 * MIB // copies, 50_000) == []
+        assert sum(node["keys"] for node in figures(cluster)) * 50_000 * copies > GROUP // 2
+        assert cluster.running() == cluster.nodes and not group.was_exceeded()
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_nodes_with_default_settings_outlive_a_full_control_group(group, count):
+    check_defaults(group, count)
+
+
+def test_the_limit_of_a_parent_group_counts_and_its_page_cache_does_not(emulated_group):
+    check_defaults(emulated_group, 1)
+
+
+@pytest.mark.parametrize("machine", ["64 cores", "cpuset"])
+def test_an_empty_node_is_small_and_the_allocator_does_not_warn(emulation, machine):
+    many = ["env", f"LD_PRELOAD={emulation}", "EMULATED_CORES=64"]
+    one = ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0)))]
+    with started(prefix=many if machine == "64 cores" else one) as cluster:
+        (node,) = cluster.nodes
+        tasks = pathlib.Path(f"/proc/{node.process.pid}/task")
+
+        def loops():
+            return [task for task in tasks.iterdir() if (task / "comm").read_text().startswith("loop-")]
+
+        def are_idle():
+            return all("\nState:\tS" in (loop / "status").read_text() for loop in loops())
+
+        cluster.until("all loops have started", lambda: len(loops()) == (63 if machine == "64 cores" else 1))
+        cluster.until("all loops wait for work", are_idle)
+        cluster.until("the node is small", lambda: memory(node.process.pid, "RssAnon") < EMPTY)
+        assert not may_have_huge_pages(node)
+        assert "jemalloc" not in node.logged()
+
+
+def may_have_huge_pages(node):
+    return "THP_enabled:\t1" in pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
+
+
+def test_a_node_with_much_data_asks_for_huge_pages():
+    with started() as cluster:
+        (node,) = cluster.nodes
+        assert not may_have_huge_pages(node)
+        assert write(node, 64 * MIB, 50_000) == []
+        # It gets them only if this process could.
+        allowed = "THP_enabled:\t1" in pathlib.Path("/proc/self/status").read_text()
+        cluster.until("huge pages are on", lambda: may_have_huge_pages(node) == allowed)
+
+
+def test_resident_memory_follows_the_limit_while_value_sizes_change():
+    with started(arguments=["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]) as cluster:
+        (node,) = cluster.nodes
+        process = node.process.pid
+        empty = memory(process, "RssAnon")
+        for size in (1_000_000, 3_000, 100_000, 20_000):
+            write(node, 100 * MIB, size)
+        peak = memory(process, "VmHWM") - memory(process, "RssFile") - empty
+        assert 90 * MIB < peak <= 115 * MIB, f"{peak / MIB:.1f} MiB"
+
+
+@pytest.mark.parametrize(("processor", "page"), [("aarch64", "16"), ("x86_64", "")])
+def test_packages_for_aarch64_are_built_for_pages_of_up_to_64_kib(tmp_path, processor, page):
+    """The allocator refuses to start on a kernel whose pages are larger than those that it was built for."""
+    for name, script in {"uname": f"echo {processor}", "cargo": 'echo "$JEMALLOC_SYS_WITH_LG_PAGE"; exit 1'}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    environment = {"HOME": str(tmp_path), "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    built = subprocess.run([ROOT / "scripts/dist"], env=environment, capture_output=True, text=True)
+    assert built.stdout == f"{page}\n", built
