@@ -23,7 +23,9 @@ use super::{
     *,
 };
 use crate::{
+    capacity::{Capacity, MemoryLimit},
     change::{Refused, Verdict, tests::info},
+    events::Kind,
     ids::{ClusterId, Member},
     topology::{Address, Directives},
 };
@@ -653,17 +655,19 @@ struct Earlier {
     node: &'static str,
     cluster: &'static str,
     version: u64,
+    events: u64,
     directives: &'static [(&'static str, &'static str)],
     slot_rule: &'static str,
 }
 
-const EARLIER: [Earlier; 2] = [
+const EARLIER: [Earlier; 3] = [
     // Of a cluster that had a second node for a while.
     Earlier {
         format: 1,
         node: "0545b00dfc689e685b7d59fb474f7a5b26dc7327",
         cluster: "f7bd66d2af5e1c567e72267aa2a39c04ced31e46",
         version: 1115,
+        events: 0,
         directives: &[],
         slot_rule: "",
     },
@@ -672,7 +676,17 @@ const EARLIER: [Earlier; 2] = [
         node: "4d7fcd7ff8e1445b8bb882aff2b59340161f2a95",
         cluster: "41d7ff1001389b26675f167ad486ef8a8f4e5065",
         version: 1064,
+        events: 0,
         directives: &[("timeout", "10")],
+        slot_rule: "q:{*}:",
+    },
+    Earlier {
+        format: 3,
+        node: "72f6f1b8d6f1b25eebc9fa0910cfb49308f3db64",
+        cluster: "9621966eff767d6748e914fbb17b6c111677134c",
+        version: 1045,
+        events: 1044,
+        directives: &[("timeout", "10"), ("maxmemory-policy", "allkeys-lru")],
         slot_rule: "q:{*}:",
     },
 ];
@@ -723,8 +737,7 @@ async fn a_data_directory_of_an_earlier_format_is_opened_whole_and_continued_in_
             let topology = council.topology().load_full();
             earlier.check(&topology);
             assert_eq!(topology.directives.0.contains_key("maxclients"), changes > 0);
-            // What was done before has no time.
-            assert_eq!(topology.events.newest(), 2 * changes);
+            assert_eq!(topology.events.newest(), earlier.events + 2 * changes);
             assert_eq!(topology.format, if changes == 0 { earlier.format } else { codec::FORMAT });
             until(&council, Council::is_leader).await;
             if changes == 0 {
@@ -752,7 +765,7 @@ async fn a_node_can_go_back_to_the_release_before_until_the_format_is_raised() {
     let topology = council.topology().load_full();
     assert_eq!(topology.nodes[&me].info.address.tls_port, 0, "all nodes have the same topology");
     assert!(topology.is_mixed() && topology.events.newest() == 0);
-    let note = Change::Note { kind: crate::events::Kind::Note, node: None, text: "new".into() };
+    let note = Change::Note { kind: Kind::Note, node: None, text: "new".into() };
     assert_eq!(council.propose(note.clone()).await, Err(ProposeError::Mixed));
     // Enough for the log to be written anew.
     for _ in 0..600 {
@@ -764,6 +777,44 @@ async fn a_node_can_go_back_to_the_release_before_until_the_format_is_raised() {
     assert_eq!(council.topology().load().events.newest(), 2);
     council.shutdown().await.unwrap();
     assert!(formats(place.path()).contains(&codec::FORMAT));
+}
+
+#[tokio::test]
+async fn a_cluster_of_format_3_writes_nothing_newer_until_the_format_is_raised() {
+    let place = EARLIER[2].directory();
+    let directory = Directory::open(place.path(), NodeId([0; 20])).unwrap();
+    drop(crate::refusals::Refusals::open(&directory).unwrap());
+    let council = Council::open(&directory, Arc::new(Net::default()), SETTINGS).await.unwrap();
+    until(&council, |council| council.is_leader() && council.topology().load().is_founded()).await;
+    let topology = council.topology().load_full();
+    assert!(topology.is_upgrading() && !topology.is_mixed() && !topology.uses_capacity());
+    let note = |kind| Change::Note { kind, node: None, text: "text".into() };
+    let member = topology.nodes[&directory.node()].info.member();
+    let capacity = Capacity { limit: MemoryLimit::Bytes(7), ..Capacity::default() };
+    let newer = [note(Kind::Memory), Change::Announce { member, capacity, default_limit: None }];
+    for change in newer.clone() {
+        assert_eq!(council.propose(change).await, Err(ProposeError::Mixed));
+    }
+    council.propose(note(Kind::Note)).await.unwrap();
+    // Enough for the log to be rewritten.
+    for _ in 0..300 {
+        council.propose(large(2)).await.unwrap();
+    }
+    assert_eq!(formats(place.path()).last(), Some(&3));
+    council.propose(Change::Raise(codec::FORMAT)).await.unwrap();
+    for change in newer {
+        council.propose(change).await.unwrap();
+    }
+    let topology = Topology::clone(&council.topology().load());
+    assert!(topology.uses_capacity() && topology.maxmemory_of(&member.node) == Some(7));
+    assert_eq!(codec::decode::<Topology>(&codec::encode_in(topology.format, &topology)).unwrap(), topology);
+    council.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_new_cluster_uses_the_newest_format_from_its_first_entry() {
+    let cluster = Cluster::founded().await;
+    assert_eq!(cluster.node(1).topology().load().format, codec::FORMAT);
 }
 
 /// The formats of all records in a data directory.
@@ -780,8 +831,8 @@ fn formats(place: &Path) -> BTreeSet<u8> {
     formats
 }
 
-/// Has a council of one pass for a node of the release before this one: it reads nothing newer.
-struct Older(Arc<Council>);
+/// Has a council of one pass for a node of an earlier release: it reads nothing newer than this format.
+struct Older(Arc<Council>, u8);
 
 impl Transport for Older {
     fn call(
@@ -792,8 +843,9 @@ impl Transport for Older {
         _: Duration,
     ) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let there = Arc::clone(&self.0);
+        let reads = self.1;
         Box::pin(async move {
-            if request[0] > codec::RELEASED {
+            if request[0] > reads {
                 let refused: Result<Answer, _> = Err(Rejection::Unreadable(format!("format {}", request[0])));
                 return Ok(codec::encode_in(codec::RELEASED, &refused));
             }
@@ -804,17 +856,19 @@ impl Transport for Older {
 
 #[tokio::test]
 async fn a_new_node_joins_by_a_node_of_the_release_before_and_that_one_by_no_cluster_that_is_beyond_it() {
-    let place = EARLIER[0].directory();
-    let directory = Directory::open(place.path(), NodeId([0; 20])).unwrap();
-    let council = Arc::new(Council::open(&directory, Arc::new(Net::default()), SETTINGS).await.unwrap());
-    until(&council, |council| council.is_leader() && council.topology().load().is_founded()).await;
-    let older = Older(Arc::clone(&council));
-    let addresses = [node_info(1, 1).address];
-    join(&older, &addresses, None, &node_info(2, 1)).await.unwrap();
-    assert!(council.topology().load().nodes.contains_key(&NodeId([2; 20])));
-    council.propose(Change::Raise(codec::FORMAT)).await.unwrap();
-    let refused = join(&older, &addresses, None, &node_info(3, 1)).await.unwrap_err();
-    assert!(refused.to_string().contains("run a newer release"), "{refused}");
+    for earlier in EARLIER {
+        let place = earlier.directory();
+        let directory = Directory::open(place.path(), NodeId([0; 20])).unwrap();
+        let council = Arc::new(Council::open(&directory, Arc::new(Net::default()), SETTINGS).await.unwrap());
+        until(&council, |council| council.is_leader() && council.topology().load().is_founded()).await;
+        let older = Older(Arc::clone(&council), earlier.format);
+        let addresses = [node_info(1, 1).address];
+        join(&older, &addresses, None, &node_info(2, 1)).await.unwrap();
+        assert!(council.topology().load().nodes.contains_key(&NodeId([2; 20])));
+        council.propose(Change::Raise(codec::FORMAT)).await.unwrap();
+        let refused = join(&older, &addresses, None, &node_info(3, 1)).await.unwrap_err();
+        assert!(refused.to_string().contains("run a newer release"), "{refused}");
+    }
 }
 
 /// Splits what nodes of the release before this one have sent each other: each message behind its length.

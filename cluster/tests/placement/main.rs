@@ -1,5 +1,6 @@
 //! What placement and planner promise, tried on clusters of all sizes.
 
+mod capacity;
 mod converging;
 mod model;
 mod placing;

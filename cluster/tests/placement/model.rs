@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use ringfort_cluster::{
-    Address, Change, ClusterId, Incarnation, Limits, Member, NodeId, NodeInfo, NodeState, Offset, Placement,
-    Settings, Shard, ShardChange, ShardId, Step, Topology, Verdict, next_steps, place, progress,
+    Address, Capacity, Change, ClusterId, Incarnation, Limits, Member, MemoryLimit, NodeId, NodeInfo,
+    NodeState, Offset, Placement, Settings, Shard, ShardChange, ShardId, Step, Topology, Verdict, next_steps,
+    place, progress,
 };
 
 /// Weight and zone of a node.
@@ -56,6 +57,11 @@ impl Cluster {
 
     pub(crate) fn drain(&mut self, node: NodeId, draining: bool) {
         self.apply(Change::Drain { node, draining });
+    }
+
+    pub(crate) fn announce(&mut self, node: NodeId, capacity: Capacity, default_limit: Option<MemoryLimit>) {
+        let member = self.topology.nodes[&node].info.member();
+        self.apply(Change::Announce { member, capacity, default_limit });
     }
 
     /// The node says that it is about to stop.
