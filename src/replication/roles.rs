@@ -60,7 +60,9 @@ pub fn adopt_some(
 
 /// How many bytes the log of each shard may take: none if nobody follows it.
 fn log_limit(node: &Node, topology: &Topology) -> usize {
-    let has_replicas = topology.nodes.len() > 1 && topology.settings.replicas > 0;
+    // With `replicas 0`, a shard still has a replica while it moves, and that one needs the log to catch up.
+    let has_replicas = topology.nodes.len() > 1 && topology.settings.replicas > 0
+        || topology.shards.iter().any(|shard| !shard.replicas.is_empty());
     let budget = node.memory.room_for_logs(&node.store, &node.config.load());
     node.store.set_log_budget(budget);
     let is_followed = has_replicas || node.outlets.load(Ordering::Acquire) > 0;
