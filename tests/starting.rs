@@ -116,6 +116,7 @@ fn what_is_wrong_with_a_value_is_told_with_a_form_that_works() {
             ["--maxmemory", "1.5gb"],
             "--maxmemory 1.5gb (or RINGFORT_MAXMEMORY): argument must be a memory value; write 1536mb",
         ),
+        (["--maxmemory", "120%"], "a percentage must be a whole number between 1% and 100%"),
         (
             ["--log", "debgu"],
             "'debgu' is neither a level nor a module: write error, warn, info, debug or trace",
@@ -125,9 +126,10 @@ fn what_is_wrong_with_a_value_is_told_with_a_form_that_works() {
         let text = refusal(&options, &[]);
         assert!(text.contains(told), "{options:?}: {text}");
     }
-    let (_directory, path) = file("port 7000\nmaxmemory 50%\n");
+    let (_directory, path) = file("port 7000\nrepl-backlog-size 50%\n");
     let text = refusal(&[&path], &[]);
-    let told = format!("ringfort: {path}, line 2: maxmemory 50%: argument must be a memory value; write ");
+    let told =
+        format!("ringfort: {path}, line 2: repl-backlog-size 50%: argument must be a memory value; write ");
     assert!(text.starts_with(&told) && text.ends_with("mb\n"), "{text}");
 }
 

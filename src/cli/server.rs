@@ -103,7 +103,7 @@ options! {
     [CLUSTER] "cluster-secret-old" cluster_secret_old "RINGFORT_CLUSTER_SECRET_OLD";
     /// Failure domain: copies of a shard are kept in different ones
     [CLUSTER] "zone" zone "RINGFORT_ZONE";
-    /// Capacity relative to other nodes; 0 holds no data and only votes [default: 1]
+    /// Share of the data relative to other nodes, in place of shares by maxmemory; 0 only votes [default: 1]
     [CLUSTER] "weight" weight "RINGFORT_WEIGHT";
 
     /// Number of shards: a power of two, for the life of the cluster [default: 256]
@@ -117,7 +117,7 @@ options! {
     [NODE] "data-dir" data_dir "RINGFORT_DATA_DIR";
     /// Event loops [default: one for each core but one, which is left to the cluster's own work]
     [NODE] "threads" threads "RINGFORT_THREADS";
-    /// Memory for data, as in 512mb or 4gb; 0 sets no limit [default: 0]
+    /// Memory for data, as in 512mb, 4gb or 75%; 0 sets no limit [default: 0]
     [NODE] "maxmemory" maxmemory "RINGFORT_MAXMEMORY";
     /// Which keys are evicted when memory is short, as in allkeys-lru or volatile-ttl [default: noeviction]
     [NODE] "maxmemory-policy" maxmemory_policy "RINGFORT_MAXMEMORY_POLICY";
@@ -152,7 +152,8 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
         tracing::warn!(maxmemory = settings.maxmemory, "{doubt}");
     }
     let file = config.map(std::path::absolute).transpose().map_err(|error| error.to_string())?;
-    server::run(options(settings, file)?).map_err(|error| error.to_string())
+    let options = Options { maxmemory_is_option: args.maxmemory.is_some(), ..options(settings, file)? };
+    server::run(options).map_err(|error| error.to_string())
 }
 
 /// The configuration file that was named: as the one argument, as for redis-server, by --config, or by the environment,
@@ -260,6 +261,7 @@ fn options(settings: Settings, config_file: Option<PathBuf>) -> Result<Options, 
             ..Default::default()
         },
         config_file,
+        maxmemory_is_option: false,
         settings,
     })
 }

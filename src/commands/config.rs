@@ -79,13 +79,18 @@ fn set(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
             "ERR slot-rule holds for the whole cluster: set it by the port for any client",
         ));
     }
-    let is_whole = !plan.is_for_node() && cx.client.door == PortKind::Client;
-    if is_whole || plan.reads_files() {
-        cx.later = Some(Later::Configure(if is_whole { plan } else { Plan::for_node(&pairs) }));
+    let may_share = cx.client.door == PortKind::Client || plan.replicas.is_some();
+    let plan = if may_share { plan } else { Plan::for_node(&pairs) };
+    if !plan.is_for_node() || plan.reads_files() {
+        cx.later = Some(Later::Configure(plan));
         return Ok(());
     }
     change(cx.node, &pairs)?;
-    cx.out.ok();
+    if plan.saves_limit && cx.node.config.saves_limit() {
+        cx.later = Some(Later::Configure(Plan { of_node: Vec::new(), ..plan }));
+    } else {
+        cx.out.ok();
+    }
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use ringfort_protocol::{glob, slot_rule::SlotRule};
 
 use super::{
-    SavePoints, Settings,
+    SavePoints, Settings, maxmemory,
     value::{
         Why, admin_auth, allowed, demand, format, integer, level, percentile, percentiles, permissions,
         policy, size, user_field, word, yes_or_no,
@@ -54,7 +54,7 @@ pub enum Scope {
     Node,
     /// The cluster. A client of the cluster port changes the value of that node alone.
     Cluster,
-    /// The cluster, without exception: nodes with different values would look for keys in different places.
+    /// The cluster, without exception: the value is part of the topology, so nodes cannot differ.
     Always,
 }
 
@@ -196,7 +196,7 @@ const INT: i64 = i32::MAX as i64;
 const ANY: i64 = i64::MAX;
 
 /// Bytes of memory: 1 PiB, more than any machine has.
-const MOST_MEMORY: i64 = 1 << 50;
+pub(super) const MOST_MEMORY: i64 = 1 << 50;
 
 /// Connections of clients: more than a system lets a process open.
 const MOST_CLIENTS: i64 = 10_000_000;
@@ -324,7 +324,14 @@ pub static DIRECTIVES: &[Directive] = &[
         },
     },
     // Memory.
-    number!("maxmemory", size, maxmemory, 0..=MOST_MEMORY).of_node(),
+    Directive {
+        name: maxmemory::NAME,
+        aliases: &[],
+        when: When::Running,
+        scope: Scope::Node,
+        print: |settings| settings.maxmemory.to_string(),
+        parse: maxmemory::parse,
+    },
     Directive {
         name: "maxmemory-policy",
         aliases: &[],
@@ -415,7 +422,7 @@ pub static DIRECTIVES: &[Directive] = &[
             Ok(())
         },
     },
-    number!("replicas", integer, replicas, 0..=255).at(When::Start),
+    Directive { scope: Scope::Always, ..number!("replicas", integer, replicas, 0..=255) },
     number!("lease-ms", integer, lease_ms, 50..=60_000).at(When::Start),
     // The process.
     text!("bind", bind),

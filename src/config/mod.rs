@@ -10,7 +10,9 @@
 mod client_budget;
 pub mod directives;
 pub mod file;
+mod limit_file;
 mod limits;
+mod maxmemory;
 mod output_limits;
 pub mod redis;
 mod save_points;
@@ -25,10 +27,13 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use ringfort_cluster::{Capacity, DefaultLimit, MemoryLimit};
+use tokio::sync::Notify;
 
 pub use self::{
     client_budget::ClientBudget,
     directives::{Directive, Scope, find, matching},
+    limit_file::LimitFile,
     limits::Limits,
     output_limits::OutputLimits,
     save_points::SavePoints,
@@ -67,6 +72,10 @@ pub struct Config {
     identity: Arc<tls::Identity>,
     /// What the settings `cluster-secret` and `cluster-secret-old` say.
     secrets: Arc<Secrets>,
+    /// Where the node's own `maxmemory` is saved.
+    limit_file: Option<LimitFile>,
+    /// Wakes the task that saves and announces the node's own `maxmemory`.
+    pub limit_changed: Notify,
 }
 
 /// Every setting of a node. Those that say "at start" are read once.
@@ -92,8 +101,12 @@ pub struct Settings {
     pub tcp_keepalive: u32,
     /// Who may use DEBUG, at start.
     pub enable_debug_command: Allowed,
-    /// Bytes of memory that may be used; 0: no limit.
+    /// Bytes of memory that may be used; 0: no limit. It follows from `capacity` and `default_limit`.
     pub maxmemory: u64,
+    /// The node's own limit and its memory, as it announces them.
+    pub capacity: Capacity,
+    /// The cluster's limit for nodes that have none of their own.
+    pub default_limit: DefaultLimit,
     /// What the buffers of all clients may take together.
     pub maxmemory_clients: ClientBudget,
     /// What happens at the limit.
@@ -200,7 +213,7 @@ pub struct Settings {
     pub weight: u32,
     /// Number of shards, at the founding of the cluster.
     pub shards: u16,
-    /// Copies of each shard beside its primary, at the founding of the cluster.
+    /// Copies of each shard beside its primary: the number in force, and at start the one that was given.
     pub replicas: u8,
     /// How long a node may be silent before it is replaced, in milliseconds, at the founding of the cluster.
     pub lease_ms: u32,
@@ -238,6 +251,8 @@ impl Default for Settings {
             output_limits: OutputLimits::default(),
             enable_debug_command: Allowed::No,
             maxmemory: 0,
+            capacity: Capacity::default(),
+            default_limit: DefaultLimit::default(),
             maxmemory_clients: ClientBudget::default(),
             policy: Policy::NoEviction,
             maxmemory_samples: 5,
@@ -319,18 +334,44 @@ pub struct Plan {
     pub of_cluster: BTreeMap<String, String>,
     /// A new slot rule.
     pub slot_rule: Option<String>,
+    /// A new number of replicas.
+    pub replicas: Option<u8>,
+    /// Whether `maxmemory` is changed, so that the node must save and announce its limit.
+    pub saves_limit: bool,
+    /// A new limit for all nodes that have none of their own.
+    pub default_limit: Option<MemoryLimit>,
 }
 
 impl Plan {
     /// A change for this node alone, whatever the scopes of the directives.
     pub fn for_node(pairs: &[(&str, &str)]) -> Self {
         let owned = |(name, text): &(&str, &str)| ((*name).into(), (*text).into());
-        Self { of_node: pairs.iter().map(owned).collect(), ..Self::default() }
+        let saves_limit = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(maxmemory::NAME));
+        Self { of_node: pairs.iter().map(owned).collect(), saves_limit, ..Self::default() }
     }
 
-    /// Whether it is for this node alone.
+    /// Whether it can take effect on this node without the council.
     pub fn is_for_node(&self) -> bool {
-        self.of_cluster.is_empty() && self.slot_rule.is_none()
+        self.of_cluster.is_empty() && self.slot_rule.is_none() && self.replicas.is_none()
+    }
+
+    /// Whether the change is in force on this node already, and only the limit is left to save and announce.
+    pub fn only_saves_limit(&self) -> bool {
+        self.saves_limit && self.of_node.is_empty() && self.is_for_node()
+    }
+
+    /// Refuses a change that a node of format 3 would not follow.
+    pub fn check_for_format_3(&self) -> Result<(), Refused> {
+        const WAITS: &str = "this waits until all nodes of the cluster run this release";
+        if self.replicas.is_some() {
+            return Err(Refused::bad("replicas", WAITS));
+        }
+        match self.of_cluster.get_key_value("maxmemory-clients") {
+            Some((name, value)) if value != "0" => {
+                Err(Refused::bad(name, &format!("{WAITS}; until then, set it on each node's cluster port")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether files are read for it, which no event loop may wait for.
@@ -422,7 +463,9 @@ impl Config {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        files::replace(file, &file::rewritten(&text, &self.load(), users))
+        let text = file::rewritten(&text, &self.load(), users);
+        files::replace(file, &text)?;
+        self.note_rewritten(&text)
     }
 
     /// Sorts a change of several directives by whom it is for, if it can be made.
@@ -432,10 +475,14 @@ impl Config {
         for (name, text) in pairs {
             let Some(directive) = find(name) else { continue };
             let value = (directive.print)(&changed);
+            if directive.name == maxmemory::NAME {
+                (plan.saves_limit, plan.default_limit) = (true, Some(changed.capacity.limit));
+            }
             match directive.scope {
                 Scope::Node => plan.of_node.push(((*name).into(), (*text).into())),
                 Scope::Cluster => _ = plan.of_cluster.insert(directive.name.into(), value),
                 Scope::Always if pairs.len() > 1 => return Err(Refused::bad(name, "set it alone")),
+                Scope::Always if directive.name == "replicas" => plan.replicas = Some(changed.replicas),
                 Scope::Always => plan.slot_rule = Some(value),
             }
         }
@@ -473,6 +520,15 @@ impl Config {
         }
         self.store(settings);
         known.clone_from(directives);
+    }
+
+    /// Adopts the cluster's number of replicas.
+    pub fn adopt_replicas(&self, replicas: u8) {
+        let _one_at_a_time = lock(&self.of_cluster);
+        let before = self.load();
+        if before.replicas != replicas {
+            self.store(Settings { replicas, ..Settings::clone(&before) });
+        }
     }
 
     /// The directives that the node was started with another value of than the cluster has.
@@ -666,6 +722,18 @@ mod tests {
         assert!(error.ends_with("'slot-rule') - set it alone"), "{error}");
         assert!(config.plan(&[("slot-rule", "a")]).unwrap_err().to_string().contains("one part in braces"));
         assert_eq!(config.load().maxmemory, 0, "nothing is changed yet");
+    }
+
+    #[test]
+    fn a_change_that_older_nodes_would_not_follow_is_refused() {
+        let check = |name, text| Config::default().plan(&[(name, text)]).unwrap().check_for_format_3();
+        for (name, text) in [("replicas", "2"), ("maxmemory-clients", "1mb")] {
+            let error = check(name, text).unwrap_err().to_string();
+            assert!(error.contains(name) && error.contains("run this release"), "{error}");
+        }
+        for (name, text) in [("maxmemory-clients", "0"), ("maxmemory", "75%"), ("timeout", "1")] {
+            assert_eq!(check(name, text), Ok(()));
+        }
     }
 
     #[test]

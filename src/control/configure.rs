@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use ringfort_cluster::{Change, Directives, Member, ProposeError, Refused, Topology, Version};
+use ringfort_cluster::{Change, Directives, Member, ProposeError, Refused, Settings, Topology, Version};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -43,6 +43,8 @@ pub struct Search {
 /// Takes over the settings of a topology, before the node shows that to anybody.
 pub fn adopt_settings(node: &Node, topology: &Topology) {
     node.config.adopt(&topology.directives.0, &topology.slot_rule.in_force);
+    node.config.adopt_replicas(topology.settings.replicas);
+    node.config.adopt_default_limit(topology.default_limit);
     let other_users = access::adopt(node, &topology.directives.0);
     node.shorten_logs();
     node.review_memory();
@@ -70,6 +72,14 @@ impl Control {
             return self.edit_users(&Edit::FollowSetting, directives).await.map(|_| "OK".into());
         }
         let version = self.decide(Change::SetDirectives(directives)).await?;
+        self.applied_everywhere(version).await?;
+        Ok("OK".into())
+    }
+
+    /// Sets the number of replicas of every shard. Placement then adds or drops copies in the background.
+    pub(super) async fn set_replicas(&self, replicas: u8) -> Result<String, String> {
+        let settings = Settings { replicas, ..self.council.topology().load().settings.clone() };
+        let version = self.decide(Change::Configure(settings)).await?;
         self.applied_everywhere(version).await?;
         Ok("OK".into())
     }
@@ -141,7 +151,7 @@ impl Control {
     }
 
     /// Has the council decide on a change, if a majority answers this node. Otherwise the change could be made later.
-    async fn decide(&self, change: Change) -> Result<Version, String> {
+    pub(super) async fn decide(&self, change: Change) -> Result<Version, String> {
         if !gets_lease(&self.node).await {
             return Err(NO_MAJORITY.into());
         }

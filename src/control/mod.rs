@@ -9,6 +9,7 @@ pub mod admin;
 pub mod alive;
 pub mod beats;
 pub mod bus;
+mod capacity;
 pub mod conductor;
 pub mod configure;
 pub mod events;
@@ -33,8 +34,8 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, Directives, Member, NodeId, NodeInfo, NodeState, Shard, ShardChange, ShardId, Topology, Verdict,
-    Version,
+    Change, Directives, Member, MemoryLimit, NodeId, NodeInfo, NodeState, Shard, ShardChange, ShardId,
+    Topology, Verdict, Version,
     council::Council,
     directory::Directory,
     lease::{
@@ -94,6 +95,10 @@ pub enum What {
     Admin(admin::Admin),
     /// These directives are to have these values on all nodes.
     Directives(Directives),
+    /// Every shard is to have this number of replicas.
+    Replicas(u8),
+    /// This node's `maxmemory` has changed. The value, if any, is the new limit of nodes that have none of their own.
+    Limit(Option<MemoryLimit>),
     /// Users are to be changed on all nodes.
     Users(Edit),
     /// This is to be the slot rule.
@@ -154,6 +159,8 @@ pub struct Control {
     /// Held by whoever looks after a slot rule that this node has proposed.
     slot_rule: tokio::sync::Mutex<()>,
     oom_history: Mutex<usage::OomHistory>,
+    /// Held while this node announces its capacity, so that announcements stay in order.
+    announcing: tokio::sync::Mutex<()>,
 }
 
 /// Starts all tasks of the control thread, within its runtime.
@@ -173,6 +180,7 @@ pub fn start(start: Start) -> Arc<Control> {
         removed: Notify::new(),
         slot_rule: tokio::sync::Mutex::default(),
         oom_history: Mutex::default(),
+        announcing: tokio::sync::Mutex::default(),
     });
     tasks::control("names", Arc::clone(&control).resolve_forever());
     tasks::control("topology", Arc::clone(&control).follow_topology());
@@ -181,6 +189,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("asks", Arc::clone(&control).serve_replication(start.from_replication));
     tasks::control("commands", Arc::clone(&control).serve_commands(start.commands));
     tasks::control("conductor", Arc::clone(&control).conduct());
+    tasks::control("capacity", Arc::clone(&control).publish_capacity());
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
     tasks::control("oom errors", Arc::clone(&control).watch_oom_errors());
@@ -418,6 +427,8 @@ impl Control {
                 let _ = answer.send(match what {
                     What::Admin(what) => this.administer(what).await,
                     What::Directives(directives) => this.set_directives(directives).await,
+                    What::Replicas(replicas) => this.set_replicas(replicas).await,
+                    What::Limit(default_limit) => this.publish_limit(default_limit).await,
                     What::Users(edit) => this.edit_users(&edit, Directives::default()).await,
                     What::SlotRule(text, search) => this.set_slot_rule(text, search).await,
                     What::Save { is_whole, waits } => this.save(is_whole, waits).await,

@@ -14,16 +14,22 @@ use crate::{
 };
 
 impl EventLoop {
-    /// Makes a change: all of it, or nothing.
+    /// Makes a change: all of it, or nothing. A new `maxmemory` stays in force even if it cannot be saved or shared.
     pub(super) async fn configure(self: &Rc<Self>, plan: Plan) -> Result<(), CommandError> {
         let refused = |text: String| CommandError::made(format!("ERR CONFIG SET failed - {text}"));
         if let Some(rule) = plan.slot_rule {
             let set = self.set_slot_rule(rule).await;
             return set.map_err(|why| CommandError::made(format!("ERR {}", Refused::bad("slot-rule", &why))));
         }
+        if !self.node.topology.load().uses_capacity() {
+            plan.check_for_format_3().map_err(|error| CommandError::made(format!("ERR {error}")))?;
+        }
+        if let Some(replicas) = plan.replicas {
+            return self.ask(What::Replicas(replicas)).await.map(drop).map_err(refused);
+        }
         let (node, mut of_node) = (Arc::clone(&self.node), plan.of_node);
         if node.topology.load().is_mixed() {
-            // In the release before this one, each node has its own settings.
+            // In format 1, each node has its own settings.
             of_node.extend(plan.of_cluster);
         } else if !plan.of_cluster.is_empty() {
             self.ask(What::Directives(Directives(plan.of_cluster))).await.map_err(refused)?;
@@ -33,7 +39,12 @@ impl EventLoop {
             let pairs: Vec<_> = of_node.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
             change(&node, &pairs)
         });
-        changed.await.unwrap_or_else(|error| Err(refused(error.to_string())))
+        changed.await.unwrap_or_else(|error| Err(refused(error.to_string())))?;
+        if plan.saves_limit {
+            let published = self.ask(What::Limit(plan.default_limit)).await;
+            published.map_err(|why| CommandError::made(format!("ERR {why}")))?;
+        }
+        Ok(())
     }
 
     async fn set_slot_rule(self: &Rc<Self>, rule: String) -> Result<(), String> {

@@ -41,7 +41,7 @@ use crate::{
     acl::{self, Sources, Users},
     bus::Bus,
     commands::{access::catalog, functions},
-    config::{self, Config, Secrets},
+    config::{self, Config, LimitFile, Secrets},
     control::{self, beats::Beats, transport::Calls},
     env::{Clock, SystemClock, random},
     log,
@@ -116,6 +116,8 @@ pub struct Options {
     pub settings: config::Settings,
     /// The file that they were read from.
     pub config_file: Option<PathBuf>,
+    /// Whether the command line or the environment gives `maxmemory`.
+    pub maxmemory_is_option: bool,
 }
 
 impl Options {
@@ -217,7 +219,7 @@ pub fn run(options: Options) -> Result<(), StartError> {
     runtime.block_on(serve(options))
 }
 
-async fn serve(options: Options) -> Result<(), StartError> {
+async fn serve(mut options: Options) -> Result<(), StartError> {
     let bound = Addresses::of(&options)?;
     let host = announced(&options, &bound);
     if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
@@ -236,6 +238,7 @@ async fn serve(options: Options) -> Result<(), StartError> {
     let _socket_file = listeners.file;
     let directory = Arc::new(Directory::open(&options.data_dir, NodeId(random::bytes()))?);
     let refusals = Arc::new(Refusals::open(&directory)?);
+    let limit_file = LimitFile::open(&options.data_dir, options.maxmemory_is_option, &mut options.settings)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let started = clock.boot();
     let requirepass = options.settings.requirepass.clone();
@@ -331,6 +334,7 @@ async fn serve(options: Options) -> Result<(), StartError> {
         denials: Default::default(),
         config: Config::new(settings)
             .with_file(options.config_file.clone())
+            .with_limit_file(limit_file)
             .with_most_clients(most)
             .with_identity(Arc::clone(&identity))
             .with_secrets(secrets),
@@ -523,6 +527,7 @@ fn settings(options: &Options, cluster: &Settings, maxclients: usize) -> config:
         maxclients,
         ..options.settings.clone()
     };
+    settings.capacity.has_weight = settings.given.contains(&"weight");
     Arc::make_mut(&mut settings.limits).hash_seed = cluster.hash_seed;
     settings
 }

@@ -382,6 +382,11 @@ impl Session {
                 out.error(&error);
                 self.client.closing = true;
             }
+            // The limit is in force. The control thread saves it after this reply.
+            Some(Later::Configure(plan)) if plan.only_saves_limit() => {
+                router.node.config.limit_changed.notify_one();
+                out.ok();
+            }
             Some(_) => out.error(&NOT_HERE),
         }
         router.tally.call(call.command.number, 0);

@@ -39,7 +39,7 @@ def test_settings_count_for_all_nodes_and_outlive_them(cluster):
     first, second, third = cluster.nodes
     assert configure(first, "timeout", 600, "maxmemory-policy", "allkeys-lru", "maxmemory", "1gb") == "OK"
     assert [get(node, "timeout", "maxmemory-policy") for node in cluster.nodes] == [["600", "allkeys-lru"]] * 3
-    assert [get(node, "maxmemory") for node in cluster.nodes] == [["1073741824"], ["0"], ["0"]]
+    assert [get(node, "maxmemory") for node in cluster.nodes] == [["1073741824"]] * 3
 
     refused = configure(second, "timeout", 5, "maxclients", 0)
     assert isinstance(refused, ErrorReply) and "'maxclients'" in str(refused)
