@@ -3,17 +3,26 @@
 `make upgrade` runs this, since it needs the program of that release: RINGFORT_RELEASED names it.
 """
 
+import contextlib
+import json
 import os
 import pathlib
 import signal
-import subprocess
 
 import pytest
 
-from nodes import Cluster, ErrorReply, Node, binary
+from nodes import CLUSTER_DOOR, Cluster, Connection, ErrorReply, Node, binary
 from writers import Writer, check, stop, writes_flow
 
 RELEASED = pathlib.Path(os.environ["RINGFORT_RELEASED"])
+COMPLAINTS = (
+    "copy is dropped",
+    "copy is given up",
+    "could not apply",
+    "refused by the copy",
+    "the cluster has a setting that",
+    "sent a message that cannot be read",
+)
 
 
 @pytest.fixture
@@ -24,7 +33,7 @@ def released():
         for node in cluster.nodes:
             log = node.logged()
             assert "panicked" not in log, log[-3000:]
-            for complaint in ("copy is dropped", "copy is given up", "could not apply", "refused by the copy"):
+            for complaint in COMPLAINTS:
                 assert complaint not in log, log[-3000:]
 
 
@@ -99,10 +108,45 @@ def use(cluster: Cluster, round_: str) -> None:
                     break
             assert count == len(call("KEYS", f"{round_}:{number}:*")) > 100
             assert call("DBSIZE") >= count
+        use_shared_state(cluster, node, f"{round_}{number}")
+
+
+def use_shared_state(cluster: Cluster, node: Node, name: str) -> None:
+    """Uses transactions, scripts, messages, users and settings through one node, and checks the effect on all."""
+    keys = [f"shared:{name}:{number}" for number in range(20)]
+    with contextlib.ExitStack() as stack:
+        call = stack.enter_context(node.connect())
+        others = [stack.enter_context(other.connect()) for other in cluster.nodes]
+        assert call("WATCH", *keys) == "OK"
+        assert call.pipeline([["MULTI"], *(["SET", key, 1] for key in keys), ["EXEC"]])[-1] == ["OK"] * len(keys)
+        script = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return #KEYS"
+        assert call("EVAL", script, len(keys), *keys) == len(keys)
+        library = (
+            f"#!lua name={name}\nredis.register_function('{name}', function(k) return redis.call('GET', k[1]) end)"
+        )
+        assert call("FUNCTION", "LOAD", library) == name.encode()
+        assert call("ACL", "SETUSER", name, "on", ">secret", "+@all", "~*", "&*") == "OK"
+        assert call("CONFIG", "SET", "sentinel-masters", name) == "OK"
+        assert call("SAVE") == "OK"
+        for other in others:
+            assert other("AUTH", name, "secret") == "OK"
+            assert other("MGET", *keys) == [b"2"] * len(keys)
+            assert other("FCALL", name, 1, keys[0]) == b"2"
+            assert other("CONFIG", "GET", "sentinel-masters")[1] == name.encode()
+            assert f"sentinel-masters = {name}" in other("RINGFORT", "EVENTS").decode()
+            assert other("SUBSCRIBE", name) == [b"subscribe", name.encode(), 1]
+        call("PUBLISH", name, "hello")
+        assert [other.read() for other in others] == [[b"message", name.encode(), b"hello"]] * len(others)
 
 
 def is_mixed(node: Node) -> bool:
-    return node.status().get("mixed", True)
+    """Whether the upgrade is under way. Only a node of this release knows."""
+    return node.status()["mixed"]
+
+
+def setting(node: Node, name: str) -> int:
+    with node.connect() as call:
+        return int(call("CONFIG", "GET", name)[1])
 
 
 def test_nodes_are_replaced_one_by_one_and_back_and_clients_do_not_notice(released, capsys):
@@ -114,29 +158,31 @@ def test_nodes_are_replaced_one_by_one_and_back_and_clients_do_not_notice(releas
 
     replace(released, nodes[0], new, writers)
     use(released, "one")
-    told = subprocess.run([new, "doctor", "--node", nodes[0].name], capture_output=True, text=True).stdout
-    assert f"not all nodes run this release yet: {', '.join(sorted(node.name for node in nodes[1:]))}." in told, told
     with nodes[0].connect() as call:
-        for command in (("MULTI",), ("EVAL", "return 1", 0), ("SUBSCRIBE", "c"), ("BGSAVE",), ("ACL", "SETUSER", "u")):
-            reply = call(*command)
+        for pair in (("replicas", 2), ("maxmemory-clients", "10mb")):
+            reply = call("CONFIG", "SET", *pair)
             assert isinstance(reply, ErrorReply) and "all nodes of the cluster run this release" in str(reply), reply
     replace(released, nodes[1], new, writers)
     use(released, "two")
+    with nodes[1].connect() as call:
+        assert call("CONFIG", "SET", "maxmemory", "1gb") == "OK"
+    assert [setting(node, "maxmemory") for node in nodes] == [0, 1 << 30, 0]
 
     # The way back, with the data directory that the newer program has written to.
     replace(released, nodes[1], RELEASED, writers)
     use(released, "back")
     replace(released, nodes[1], new, writers)
     assert is_mixed(nodes[0]) and is_mixed(nodes[1])
+    assert setting(nodes[1], "maxmemory") == 1 << 30
 
     replace(released, nodes[2], new, writers)
     released.until("the cluster uses what is new", lambda: not any(is_mixed(node) for node in nodes))
     use(released, "after")
     with nodes[1].connect() as call:
-        assert call("MULTI") == "OK"
-        assert [call("SET", f"m:{number}", number) for number in range(20)] == ["QUEUED"] * 20
-        assert call("EXEC") == ["OK"] * 20
-        assert call("EVAL", "return redis.call('GET', KEYS[1])", 1, "m:7") == b"7"
+        assert call("CONFIG", "SET", "maxmemory", "2gb") == "OK"
+        assert call("CONFIG", "SET", "replicas", 2) == "OK"
+    assert [(setting(node, "maxmemory"), setting(node, "replicas")) for node in nodes] == [(2 << 30, 2)] * 3
+    released.until_settled(3)
     stop(writers)
 
     checked = check(writers, nodes[0])
@@ -158,6 +204,49 @@ def test_nodes_are_replaced_one_by_one_and_back_and_clients_do_not_notice(releas
         print(f"\nupgrade: {total} writes acknowledged, {checked} had to be there and were")
 
 
+def test_new_nodes_of_each_release_join_through_a_node_of_the_other(released):
+    through = released.nodes[0]
+    for program in (binary(), RELEASED):
+        node = released.new()
+        node.run(program, "--join", through.name)
+        node.until_answers()
+        released.until_settled(len(released.nodes))
+        through = node
+    assert is_mixed(released.nodes[3])
+    use_shared_state(released, released.nodes[3], "joined")
+    events = []
+    for node in released.nodes:
+        with node.connect() as call:
+            events.append(json.loads(call("RINGFORT", "EVENTS"))["events"])
+    assert all(other == events[0] for other in events)
+
+
+def test_no_shard_moves_when_nodes_with_equal_limits_begin_to_use_them():
+    with Cluster(executable=RELEASED, arguments=("--maxmemory", "200mb", "--lease-ms", "2000")) as cluster:
+        nodes = cluster.nodes
+        # This node holds the upgrade up until the others have settled.
+        witness = cluster.new()
+        witness.run(RELEASED, "--join", nodes[0].name, "--weight", "0")
+        witness.until_answers()
+        witness.kill()
+        nodes.remove(witness)
+        cluster.until_dead(witness, via=nodes[0])
+        for node in nodes:
+            replace(cluster, node, binary(), [])
+        assert is_mixed(nodes[0])
+
+        def slots():
+            with Connection(nodes[0].door(CLUSTER_DOOR)) as call:
+                return call("CLUSTER", "SLOTS")
+
+        before, version = slots(), nodes[0].status()["version"]
+        cluster.operate(nodes[0], "remove", witness.name)
+        # The removal, the new format, and one announcement of each node.
+        cluster.until("all limits are known", lambda: nodes[0].status()["version"] >= version + 5)
+        status = nodes[0].status()
+        assert (status["mixed"], status["moves_left"], slots()) == (False, 0, before)
+
+
 def test_what_nodes_save_when_all_stop_is_loaded_while_one_of_them_is_missing(released):
     """The cluster may then still have nodes of both releases."""
     nodes = released.nodes
@@ -168,8 +257,6 @@ def test_what_nodes_save_when_all_stop_is_loaded_while_one_of_them_is_missing(re
     released.until_settled(2)
     with nodes[0].connect() as call:
         assert call("MSET", *(word for number in range(1_000) for word in (f"saved:{number}", number))) == "OK"
-        assert call("CONFIG", "SET", "save", "3600 1") == "OK"
-    with nodes[1].connect() as call:
         assert call("CONFIG", "SET", "save", "3600 1") == "OK"
     for node in nodes[:2]:
         node.signal(signal.SIGTERM)
