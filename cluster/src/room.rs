@@ -169,7 +169,14 @@ mod tests {
     }
 
     fn admitted(room: &mut Room<'_>, count: u16) -> usize {
-        copies(count).iter().filter_map(|copy| room.admits(copy).then(|| room.take(copy))).count()
+        let mut admitted = 0;
+        for copy in copies(count) {
+            if room.admits(&copy) {
+                room.take(&copy);
+                admitted += 1;
+            }
+        }
+        admitted
     }
 
     #[test]

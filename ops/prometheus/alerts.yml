@@ -121,6 +121,17 @@ groups:
             At 100 % it refuses writes, since maxmemory-policy is noeviction. Raise maxmemory, add a node, or let keys be
             evicted.
           runbook: docs/alerts.md#ringfortmemorynearlimit
+      - alert: RingfortNoMemoryForCopies
+        expr: max by (job) (ringfort_topology_memory_lacking_bytes) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the nodes of {{ $labels.job }} lack {{ $value | humanize1024 }}B for copies of shards"
+          description: >-
+            Repairs and moves wait, since no key can be evicted for them. Raise maxmemory, add a node, turn eviction on, or
+            lower replicas. ringfort doctor names the nodes.
+          runbook: docs/alerts.md#ringfortnomemoryforcopies
       - alert: RingfortMachineMemoryShort
         expr: ringfort_process_memory_resident_bytes / ringfort_machine_memory_bytes > 0.9
         for: 5m

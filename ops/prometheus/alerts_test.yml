@@ -53,6 +53,7 @@ tests:
       - { series: 'ringfort_topology_nodes{job="ringfort",instance="a",state="dead"}', values: "1x100" }
       - { series: 'ringfort_topology_shards_without_primary{job="ringfort",instance="a"}', values: "3x100" }
       - { series: 'ringfort_topology_shards_short_of_copies{job="ringfort",instance="a"}', values: "86x100" }
+      - { series: 'ringfort_topology_memory_lacking_bytes{job="ringfort",instance="a"}', values: "1e9x100" }
       - { series: 'ringfort_replication_lag_bytes{job="ringfort",instance="a",peer="b"}', values: "1e8x100" }
       - { series: 'ringfort_snapshots_last_failed{job="ringfort",instance="a"}', values: "1x100" }
       - { series: 'ringfort_clock_skew_seconds{job="ringfort",instance="a",peer="b"}', values: "2x100" }
@@ -82,6 +83,7 @@ tests:
           - { labels: '{alertname="RingfortMachineMemoryShort"}', value: 1 }
           - { labels: '{alertname="RingfortMemoryNearLimit"}', value: 1 }
           - { labels: '{alertname="RingfortNoMajority"}', value: 1 }
+          - { labels: '{alertname="RingfortNoMemoryForCopies"}', value: 1 }
           - { labels: '{alertname="RingfortNodeGone"}', value: 1 }
           - { labels: '{alertname="RingfortNodeUnreachable"}', value: 1 }
           - { labels: '{alertname="RingfortReplicaLags"}', value: 1 }

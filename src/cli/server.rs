@@ -117,7 +117,7 @@ options! {
     [NODE] "data-dir" data_dir "RINGFORT_DATA_DIR";
     /// Event loops [default: one for each core but one, which is left to the cluster's own work]
     [NODE] "threads" threads "RINGFORT_THREADS";
-    /// Memory for data, as in 512mb, 4gb or 75%; 0 sets no limit [default: 0]
+    /// Memory for data, as in 512mb, 4gb or 75%; 0 means what the machine has free [default: 0]
     [NODE] "maxmemory" maxmemory "RINGFORT_MAXMEMORY";
     /// Which keys are evicted when memory is short, as in allkeys-lru or volatile-ttl [default: noeviction]
     [NODE] "maxmemory-policy" maxmemory_policy "RINGFORT_MAXMEMORY_POLICY";

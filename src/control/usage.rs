@@ -1,8 +1,13 @@
 //! What a node holds and whether it refuses writes: the part of its report that `ringfort cluster status` shows and
 //! `ringfort doctor` checks.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
+use ringfort_cluster::room::Shortfall;
 use serde::{Deserialize, Serialize};
 
 use super::Control;
@@ -33,6 +38,8 @@ pub struct Usage {
     pub policy: String,
     /// OOM errors that its clients got in the last five minutes, and since `maxmemory` or its policy was changed.
     pub refused: u64,
+    /// The nodes that have no memory for copies that they should get, by their ids. Only the leader knows them.
+    pub shortfalls: BTreeMap<String, Shortfall>,
 }
 
 /// Recent samples of the count of OOM errors.
@@ -88,6 +95,7 @@ impl Control {
             limit: memory.allowance().expected_limit(maxmemory),
             policy: policy.name().into(),
             refused: lock(&self.oom_history).recent(count, settings),
+            shortfalls: memory.shortfalls.load().iter().map(|(id, short)| (id.to_string(), *short)).collect(),
         }
     }
 }

@@ -217,6 +217,7 @@ impl EventLoop {
         tasks::local("pauses", Rc::clone(&this).end_pauses());
         tasks::local("idle", Rc::clone(&this).sweep_clients());
         tasks::local("peers", Rc::clone(&this).accept_peers(peers));
+        this.node.memory.count_thread_as_startup();
         this.end(phase, start.retired).await;
         Ok(())
     }

@@ -102,6 +102,11 @@ pub(super) fn is_jemalloc() -> bool {
     allocated.get() > before
 }
 
+/// The bytes that this thread has allocated and not freed.
+pub(super) fn held_by_thread() -> Option<u64> {
+    Some(thread::allocatedp::read().ok()?.get().saturating_sub(thread::deallocatedp::read().ok()?.get()))
+}
+
 /// Turns huge pages off for this process until its heap is large. Call it before anything is allocated.
 pub extern "C" fn start_in_small_pages() {
     let were_on = transparent_huge_pages_are_disabled() == Ok(false);

@@ -22,7 +22,7 @@ use ringfort_cluster::{NodeId, room::Shortfall};
 use crate::{
     config::Settings,
     node::{
-        allocator::{Allocator, is_jemalloc, measure, return_pages_soon},
+        allocator::{Allocator, held_by_thread, is_jemalloc, measure, return_pages_soon},
         allowance::Allowance,
         overhead::{Measurement, Overhead},
         pressure::Pressure,
@@ -119,7 +119,7 @@ pub struct Memory {
     /// Whether jemalloc is the allocator.
     is_measured: bool,
     /// Bytes that were in use before the node had any data.
-    startup: u64,
+    startup: AtomicU64,
     /// Bytes in use beyond the store's account, when the allocator was last asked.
     beyond: AtomicU64,
     overhead: Mutex<Overhead>,
@@ -146,7 +146,9 @@ impl Memory {
             shortfalls: ArcSwap::default(),
             allowance: Allowance::new(),
             is_measured,
-            startup: at_start.map_or(0, |(allocator, caches)| allocator.allocated.saturating_sub(caches)),
+            startup: at_start
+                .map_or(0, |(allocator, caches)| allocator.allocated.saturating_sub(caches))
+                .into(),
             beyond: AtomicU64::new(0),
             overhead: Mutex::default(),
             ceiling: AtomicU64::new(u64::MAX),
@@ -174,7 +176,7 @@ impl Memory {
         let now = if self.is_measured { measure() } else { None };
         let (allocator, caches) =
             now.unwrap_or((Allocator { allocated: account, active: account, resident: account }, 0));
-        let overhead = allocator.allocated.saturating_sub(self.startup + caches + buffered + account);
+        let overhead = allocator.allocated.saturating_sub(self.startup() + caches + buffered + account);
         let measurement = Measurement { overhead, entries: store.used() as u64 };
         let beyond = lock(&self.overhead).lasting(measurement);
         self.beyond.store(beyond, Relaxed);
@@ -242,7 +244,12 @@ impl Memory {
 
     /// Bytes that the node took before it had any data: no part of [`Memory::used`].
     pub fn startup(&self) -> u64 {
-        self.startup
+        self.startup.load(Relaxed)
+    }
+
+    /// Adds what this thread has allocated so far to [`Memory::startup`]. An event loop calls it before it serves.
+    pub fn count_thread_as_startup(&self) {
+        self.startup.fetch_add(held_by_thread().unwrap_or(0), Relaxed);
     }
 
     /// The greatest number of bytes in use that was ever measured.

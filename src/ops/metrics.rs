@@ -363,6 +363,11 @@ pub const METRICS: &[Metric] = &[
         "Shards with fewer copies in sync than the cluster wants and has nodes for.",
         |facts| status::short_of_copies(&facts.topology) as f64,
     ),
+    gauge(
+        "topology_memory_lacking_bytes",
+        "Memory that nodes lack for the copies of shards that they should get. Only the leader reports more than 0.",
+        |facts| facts.node.memory.shortfalls.load().values().map(|shortfall| shortfall.bytes as f64).sum(),
+    ),
     gauge("council_term", "Raft's term.", |facts| facts.council.term as f64),
     gauge("council_is_leader", "Whether this node leads the council: 1 or 0.", |facts| {
         flag(facts.council.leader == Some(facts.node.id))

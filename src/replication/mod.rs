@@ -257,7 +257,7 @@ impl Driver {
         wire::put_hello(source.out.tail(), self.node.member());
         *link.source.borrow_mut() = Some(source);
         let mut greeted = false;
-        let (mut copies, mut passed_over) = (false, false);
+        let (mut copies, mut passed_over, mut sends_more) = (false, false, false);
         let mut rested = Instant::now();
         while !link.over.get() {
             let owes = link.source.borrow().as_ref().is_some_and(|source| !source.out.is_empty());
@@ -268,6 +268,7 @@ impl Driver {
                 }
                 ready = stream.writable(), if owes => ready?,
                 () = link.wake.notified() => {}
+                () = tokio::task::yield_now(), if sends_more => {}
                 () = tokio::time::sleep_until(rested), if copies => {}
                 () = tokio::time::sleep(BUSY_PAUSE), if passed_over => {}
             }
@@ -302,7 +303,8 @@ impl Driver {
             }
             passed_over = source.has_passed_over();
             source.out.send(|bytes| stream.try_write(bytes))?;
-            let (sends_more, has_report) = (source.can_send_more(), source.usage_due().is_some());
+            sends_more = source.can_send_more();
+            let has_report = source.usage_due().is_some();
             drop(slot);
             if has_report {
                 self.pump();
@@ -312,11 +314,6 @@ impl Driver {
                 if self.handoff.borrow().is_sealing() {
                     self.look();
                 }
-            }
-            if sends_more {
-                // A replica that takes everything at once would keep all else on this loop waiting.
-                tokio::task::yield_now().await;
-                link.wake.notify_one();
             }
         }
         Ok(())

@@ -1,12 +1,15 @@
 """A cluster at its memory limit: it evicts like one cache, refuses no write that fits, and keeps every node's limit."""
 
+import contextlib
+import http.client
 import json
 import signal
+import subprocess
 
 import pytest
 
 from caches import MIB, Shape, add, cache, fill, info, limits_hold, present, run, total
-from nodes import CLUSTER_DOOR, Connection
+from nodes import ADMIN_DOOR, CLUSTER_DOOR, PATIENCE, Connection
 
 EQUAL = [Shape(12)] * 3
 BY_WEIGHT = ("--weight", "1")
@@ -119,6 +122,14 @@ def test_a_stalled_replica_does_not_stop_the_writes_of_its_primary():
         assert info(primary, "memory")["used_memory_peak"] < 13 * MIB
 
 
+def lacking_bytes(node):
+    connection = http.client.HTTPConnection(*node.door(ADMIN_DOOR), timeout=PATIENCE)
+    with contextlib.closing(connection):
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith("ringfort_topology_memory_lacking_bytes"))
+
+
 def memory_events(cluster):
     with cluster.nodes[0].connect() as connection:
         events = json.loads(connection("RINGFORT", "EVENTS"))["events"]
@@ -137,9 +148,16 @@ def test_a_repair_that_does_not_fit_is_left_undone_and_reported():
         assert all("has no memory for" in text and "add a node" in text for text in memory_events(cluster))
         assert first.status()["shards_short_of_copies"] > 0
         assert fill(first, "new:", 300) == []
+        assert sum(lacking_bytes(node) for node in cluster.running()) > 4 * MIB
+        doctor = [cluster.executable, "doctor", "--json", "--node", first.name]
+        findings = json.loads(subprocess.run(doctor, capture_output=True, timeout=PATIENCE).stdout)["findings"]
+        (finding,) = [finding for finding in findings if finding["what"].startswith("there is no memory for more")]
+        assert all(f"{node.name} lacks " in finding["what"] for node in cluster.running())
+        assert "config set maxmemory " in finding["mend"][0]
 
         add(cluster, Shape(16))
         cluster.until_settled(3)
+        cluster.until("no memory is lacking", lambda: not any(lacking_bytes(node) for node in cluster.running()))
         assert present(first, "key:", range(17_000)) == 17_000
 
 

@@ -76,6 +76,7 @@ const CHECKS: &[Check] = &[
     silent,
     gone,
     memory::refused_writes,
+    memory::copies_without_room,
     short_of_copies,
     spare,
     open,
@@ -274,7 +275,7 @@ fn released(cluster: &Cluster) -> Option<Finding> {
     let addresses: BTreeSet<&str> = nodes.iter().map(|node| node.address.as_str()).collect();
     finding(
         format!("not all nodes run this release yet: {}", Vec::from_iter(addresses).join(", ")),
-        "Restart them with the new program: what is new, such as transactions and scripts, waits for them",
+        "Restart them with the new program: what is new in this release waits for them",
         RESTART,
     )
 }

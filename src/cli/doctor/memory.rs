@@ -50,6 +50,39 @@ pub(super) fn refused_writes(cluster: &Cluster) -> Option<Finding> {
     Some(Finding { what, why, mend: vec![evict, add] })
 }
 
+/// Copies of shards that are not made because their nodes have no memory for them.
+pub(super) fn copies_without_room(cluster: &Cluster) -> Option<Finding> {
+    let usages = cluster.reports().filter_map(|(_, report)| report.usage.as_ref());
+    let shortfalls: BTreeMap<_, _> = usages.flat_map(|usage| &usage.shortfalls).collect();
+    let (mut nodes, mut mend) = (Vec::new(), Vec::new());
+    for (node, report) in cluster.holders() {
+        let Some(shortfall) = shortfalls.get(&node.id) else { continue };
+        nodes.push(format!(
+            "{} lacks {} MB for {}",
+            node.address,
+            shortfall.bytes.div_ceil(1 << 20),
+            shortfall.copies
+        ));
+        if report.maxmemory > 0 {
+            let needed = report.maxmemory.saturating_add(shortfall.bytes).div_ceil(1 << 20);
+            mend.push(format!("{} config set maxmemory {needed}mb", cluster.at(&node.address)));
+        }
+    }
+    (!nodes.is_empty()).then_some(())?;
+    let asked = cluster.status.asked_address();
+    mend.push(format!("ringfort server --join {asked} # or this, on another machine"));
+    mend.push(format!(
+        "{} config set maxmemory-policy allkeys-lru # or this, if it is a cache",
+        cluster.at(asked)
+    ));
+    Some(Finding {
+        what: format!("there is no memory for more copies of shards: {}", nodes.join(", ")),
+        why: "No key can be evicted for them, so repairs and moves wait. Raise maxmemory, add a node, turn eviction on, or \
+              lower replicas",
+        mend,
+    })
+}
+
 /// Whether the nodes of one machine may take more memory than it has, or than their control group may.
 pub(super) fn overbooked(cluster: &Cluster) -> Option<Finding> {
     let (nodes, limit, memory) = cluster.machines().into_iter().find_map(|nodes| {
