@@ -1,14 +1,18 @@
 //! What a client is sent that is no reply: lines of MONITOR, and published messages.
 //!
 //! Any event loop may put something into the mailbox of a client. If the mailbox was empty, the client's own loop is told
-//! by its [`Arrivals`]. At the end of its turn, that loop sends what is there, once the client's earlier output is sent. So a
-//! mailbox grows while its client does not read, up to a [`Bound`]: then the client is closed.
+//! by its [`Arrivals`]. At the end of its turn, that loop sends what is there. While the client's earlier output is unsent,
+//! the loop takes the mail only in larger portions, and counts it as the client's output. A client that leaves more unread
+//! than a [`Bound`] allows is closed.
 
-use std::sync::{Arc, Mutex, atomic::Ordering::Relaxed};
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 
-use super::Shared;
+use super::{Shared, buffers::Usage};
 use crate::runtime::{lock::lock, signal::Signal};
 
 /// Texts of at least this many bytes are not copied into each mailbox but shared.
@@ -16,6 +20,9 @@ const SHARE_FROM: usize = 16 << 10;
 
 /// An emptied mailbox keeps room for the next messages, unless it is larger than this.
 const ROOM_KEPT: usize = 512;
+
+/// The client's loop is told again whenever the mailbox has grown by this many bytes.
+const PORTION: usize = 16 << 10;
 
 /// The clients of one event loop whose mailboxes are no longer empty. One wake-up is enough for all who get a message.
 #[derive(Debug, Default)]
@@ -99,6 +106,11 @@ pub struct Bound {
     pub patience: u64,
 }
 
+impl Bound {
+    /// No limit.
+    pub const NONE: Self = Self { hard: 0, soft: 0, patience: 0 };
+}
+
 /// What is to be sent to a client beside its replies.
 #[derive(Debug)]
 pub struct Mailbox {
@@ -106,6 +118,14 @@ pub struct Mailbox {
     pub client: Arc<Shared>,
     home: Option<Home>,
     inside: Mutex<Inside>,
+    /// A copy of [`Inside::len`], to be read without the lock.
+    len: AtomicUsize,
+    /// The capacity of the mail, without long texts.
+    capacity: AtomicUsize,
+    /// Bytes of the long texts.
+    texts: AtomicUsize,
+    /// Bytes that the client's subscriptions and tracking prefixes take.
+    pub subscription_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -119,13 +139,15 @@ struct Inside {
 impl Mailbox {
     /// An empty one. Without a `home`, nobody is told of what is put in.
     pub fn new(client: &Arc<Shared>, home: Option<Home>) -> Arc<Self> {
-        Arc::new(Self { client: Arc::clone(client), home, inside: Mutex::default() })
+        let (inside, len, capacity, texts, subscription_bytes) = Default::default();
+        Arc::new(Self { client: Arc::clone(client), home, inside, len, capacity, texts, subscription_bytes })
     }
 
-    /// Empties it, and has `read` look at what was there. To be called when all that was taken before is sent.
+    /// Empties it, and has `read` look at what was there.
     pub fn empty(&self, read: impl FnOnce(&Post)) {
         let mut inside = lock(&self.inside);
         let mut post = std::mem::take(&mut *inside).post;
+        self.publish(&inside);
         read(&post);
         if post.bytes.capacity() <= ROOM_KEPT {
             post.bytes.clear();
@@ -142,9 +164,30 @@ impl Mailbox {
         taken
     }
 
+    fn publish(&self, inside: &Inside) {
+        self.len.store(inside.len, Relaxed);
+        self.capacity.store(inside.post.bytes.capacity(), Relaxed);
+        self.texts.store(inside.len - inside.post.bytes.len(), Relaxed);
+    }
+
+    /// Whether it holds enough to be worth emptying while earlier output is unsent.
+    pub fn has_portion(&self) -> bool {
+        self.len.load(Relaxed) >= PORTION
+    }
+
+    /// Adds the memory of the mail and of the subscriptions to `usage`.
+    pub fn measure(&self, usage: &mut Usage) {
+        usage.mail += self.len.load(Relaxed);
+        usage.allocated += self.capacity.load(Relaxed) + self.subscription_bytes.load(Relaxed);
+        // Subscribers share the long texts, but each replica has a stream of its own.
+        let texts =
+            if self.client.replicates.load(Relaxed) { &mut usage.allocated } else { &mut usage.shared };
+        *texts += self.texts.load(Relaxed);
+    }
+
     /// Bytes that the client has not read: those that are here, and those that wait for its socket.
     pub fn unread(&self) -> usize {
-        lock(&self.inside).len + self.client.output.load(Relaxed)
+        lock(&self.inside).len + self.client.buffers.output()
     }
 
     /// Puts something in at this time, by `Clock::boot`. Closes the client if it has left too much unread.
@@ -153,14 +196,16 @@ impl Mailbox {
             return;
         }
         let mut inside = lock(&self.inside);
-        let was_empty = inside.len == 0;
+        let before = inside.len;
         inside.len += post.size();
         if self.closes(&mut inside, bound, now) {
             return;
         }
         inside.post.append(post);
+        self.publish(&inside);
+        let tells = before == 0 || before / PORTION != inside.len / PORTION;
         drop(inside);
-        if was_empty && let Some(home) = &self.home {
+        if tells && let Some(home) = &self.home {
             home.arrivals.add(home.connection);
         }
     }
@@ -171,7 +216,7 @@ impl Mailbox {
     }
 
     fn closes(&self, inside: &mut Inside, bound: Bound, now: u64) -> bool {
-        let unread = inside.len + self.client.output.load(Relaxed);
+        let unread = inside.len + self.client.buffers.output();
         let is_crowded = bound.soft > 0 && unread > bound.soft;
         let since = *inside.crowded_since.get_or_insert(now);
         if !is_crowded {
@@ -182,9 +227,8 @@ impl Mailbox {
             return false;
         }
         *inside = Inside::default();
-        let client = &self.client.peer;
-        tracing::warn!(%client, unread, "closed: it does not read what it is sent in time");
-        self.client.kill();
+        self.publish(inside);
+        self.client.close_for_output(unread);
         true
     }
 

@@ -2,7 +2,10 @@
 
 pub mod backlog;
 pub mod browsers;
+pub mod buffers;
 mod endpoint;
+pub mod eviction;
+pub mod loans;
 pub mod mailbox;
 pub mod monitor;
 pub mod replicas;
@@ -12,7 +15,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
 };
 
@@ -21,6 +24,7 @@ use ringfort_protocol::Resp;
 pub use self::endpoint::Endpoint;
 use self::{
     browsers::Browsers,
+    buffers::{Buffers, Ledger},
     mailbox::{Home, Mailbox},
     monitor::Monitors,
     replicas::{Introduction, Replicas},
@@ -60,6 +64,17 @@ pub enum Unblock {
     Timeout,
     /// With an error.
     Error,
+}
+
+/// Why the node closes a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closed {
+    /// CLIENT KILL, a timeout, or any other reason that is not counted.
+    Killed = 1,
+    /// Its output exceeded `client-output-buffer-limit`.
+    OutputLimit,
+    /// The buffers of all clients exceeded their budget.
+    Evicted,
 }
 
 /// A connection, as its own session sees it.
@@ -189,10 +204,8 @@ pub struct Shared {
     pub fd: i32,
     /// When it last sent something, by `Clock::boot`.
     pub active: AtomicU64,
-    /// Bytes that it sent and that were not used yet.
-    pub input: AtomicUsize,
-    /// Bytes that it is to be sent and does not take.
-    pub output: AtomicUsize,
+    /// The sizes of its buffers.
+    pub buffers: Buffers,
     /// The database it has selected.
     pub db: AtomicU8,
     /// The id of its user.
@@ -213,15 +226,15 @@ pub struct Shared {
     pub takes_redirects: AtomicBool,
     /// Whether its command waits for data, and whether somebody has ended that: one of the constants below.
     blocked: AtomicU8,
-    /// Somebody wants it closed.
-    killed: AtomicBool,
+    /// The [`Closed`] for which it is to be closed; 0 while it stays open.
+    closed: AtomicU8,
     /// Wakes its task to look at what has changed for it.
     pub signal: Signal,
     texts: Mutex<Texts>,
 }
 
-// With the two counters of its `Arc`, it fills a size class of the allocator; the next one has 320 bytes.
-const _: () = assert!(size_of::<Shared>() + 16 <= 256);
+// With the two counters of its `Arc`, it fits into a size class of the allocator; the next one has 384 bytes.
+const _: () = assert!(size_of::<Shared>() + 16 <= 320);
 
 /// The texts that a client has set about itself, and its last command.
 #[derive(Clone, Debug, Default)]
@@ -251,8 +264,7 @@ impl Shared {
             since: now,
             fd,
             active: AtomicU64::new(now),
-            input: AtomicUsize::new(0),
-            output: AtomicUsize::new(0),
+            buffers: Buffers::default(),
             db: AtomicU8::new(0),
             user: AtomicU64::new(UserId::DEFAULT.0),
             resp: AtomicU8::new(2),
@@ -263,7 +275,7 @@ impl Shared {
             changes_users: AtomicBool::new(false),
             takes_redirects: AtomicBool::new(false),
             blocked: AtomicU8::new(FREE),
-            killed: AtomicBool::new(false),
+            closed: AtomicU8::new(0),
             signal: Signal::default(),
             texts: Mutex::default(),
         }
@@ -319,13 +331,39 @@ impl Shared {
 
     /// Closes the connection soon.
     pub fn kill(&self) {
-        self.killed.store(true, Ordering::Release);
+        self.close(Closed::Killed);
+    }
+
+    /// Closes the connection soon, because its client has left `unread` bytes of output unread.
+    pub fn close_for_output(&self, unread: usize) {
+        if self.close(Closed::OutputLimit) {
+            tracing::warn!(
+                client = %self.peer,
+                id = self.id,
+                unread,
+                "closed: it does not read what it is sent in time (client-output-buffer-limit)"
+            );
+        }
+    }
+
+    /// Closes the connection soon. Returns `false` if it is closing already; the first reason stays.
+    fn close(&self, reason: Closed) -> bool {
+        let was_open = self.closed.compare_exchange(0, reason as u8, Ordering::AcqRel, Ordering::Acquire);
         self.signal.raise();
+        was_open.is_ok()
     }
 
     /// Whether it was asked to close.
     pub fn is_killed(&self) -> bool {
-        self.killed.load(Ordering::Acquire)
+        self.closed.load(Ordering::Acquire) != 0
+    }
+
+    /// Why it was asked to close.
+    pub fn closed(&self) -> Option<Closed> {
+        let closed = self.closed.load(Ordering::Acquire);
+        [Closed::Killed, Closed::OutputLimit, Closed::Evicted]
+            .into_iter()
+            .find(|reason| *reason as u8 == closed)
     }
 
     /// Its texts, to read or change.
@@ -353,7 +391,8 @@ pub struct Clients {
     each_turn: EachTurn,
     all: Mutex<BTreeMap<u64, Arc<Shared>>>,
     monitors: Monitors,
-    buffered: AtomicU64,
+    /// The memory in the buffers of all clients.
+    pub ledger: Ledger,
     /// Redis and Valkey servers that follow this node.
     pub replicas: Replicas,
     /// Connections that were closed because a web browser may be behind them.
@@ -373,11 +412,6 @@ struct EachTurn {
 }
 
 impl Clients {
-    /// Bytes that the buffers of all clients take. They do not count for `maxmemory`.
-    pub fn buffered(&self) -> u64 {
-        self.buffered.load(Ordering::Relaxed)
-    }
-
     /// Enters a new connection, unless there are `most` already.
     pub fn enter(
         &self,

@@ -228,9 +228,12 @@ fn clients(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         Pause::Writes => "write",
         Pause::All => "all",
     };
+    let recent = cx.node.clients.summary(cx.now.boot).recent;
     lines!(out,
         "connected_clients": cx.node.clients.len(),
         "maxclients": cx.node.config.load().maxclients,
+        "client_recent_max_input_buffer": recent.input,
+        "client_recent_max_output_buffer": recent.output,
         "blocked_clients": cx.node.clients.blocked(),
         "tracking_clients": cx.node.pubsub.tracking().clients,
         "pubsub_clients": cx.node.pubsub.subscribers(),
@@ -247,6 +250,7 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
     let (fragmentation_bytes, fragmentation) = allocator.fragmentation();
     let (overhead_bytes, overhead) = allocator.overhead();
     let ratio = process.resident as f64 / used.max(1) as f64;
+    let clients = cx.node.clients.summary(cx.now.boot);
     lines!(out,
         "used_memory": used,
         "used_memory_human": human(used),
@@ -273,6 +277,10 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "mem_fragmentation_ratio": format!("{ratio:.2}"),
         "mem_crowded_by_copies": u8::from(memory.is_crowded_by_copies()),
         "mem_replication_backlog": store.log_bytes(),
+        "mem_clients_slaves": clients.replicas,
+        "mem_clients_normal": clients.normal,
+        "mem_clients_buffers": cx.node.clients.buffered(),
+        "mem_clients_budget": cx.node.client_budget(&settings).bytes,
         "mem_allocator": memory.allocator_name(),
         "lazyfree_pending_bytes": store.dropping(),
         "mem_fragmentation_bytes": process.resident as i64 - used as i64,
@@ -347,6 +355,7 @@ fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "expired_keys": stats.expired.get(),
         "expired_fields": stats.expired_fields.get(),
         "evicted_keys": stats.evicted.get(),
+        "evicted_clients": stats.evicted_clients.get(),
         "keyspace_hits": stats.hits.get(),
         "keyspace_misses": stats.misses.get(),
         "pubsub_channels": cx.node.pubsub.len(pubsub::Kind::Channel),
@@ -354,6 +363,7 @@ fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "tracking_total_keys": tracking.keys,
         "tracking_total_prefixes": tracking.prefixes,
         "total_error_replies": stats.errors.get(),
+        "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
         "evicted_idle_ms": cx.node.store.evicted_age_ms(),
         "expiry_lag_ms": cx.node.store.expiry_lag_ms(cx.now.wall),
     )?;

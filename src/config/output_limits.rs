@@ -20,6 +20,11 @@ impl Default for OutputLimits {
 }
 
 impl OutputLimits {
+    /// For clients that neither subscribe nor follow this node.
+    pub fn normal(&self) -> Bound {
+        self.0[0]
+    }
+
     /// For the stream to servers that follow this node.
     pub fn replicas(&self) -> Bound {
         self.0[1]

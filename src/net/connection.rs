@@ -2,32 +2,31 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::VecDeque,
     future::poll_fn,
-    io::{self, IoSlice},
+    io,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use tokio::io::ReadBuf;
 
 use super::{
     EventLoop, READ_BUFFER,
+    budget::Charged,
     held::Hold,
+    send_queue::SendQueue,
     socket::{Reads, Socket, Writes},
 };
 use crate::{
-    clients::{
-        Client, Endpoint, PortKind, Shared,
-        mailbox::{Bound, Home},
-    },
-    commands::{CommandError, Reply, connection::let_in_by_certificate},
+    clients::{Client, Closed, Endpoint, PortKind, Shared, buffers::Usage, mailbox::Home},
+    commands::{CommandError, connection::let_in_by_certificate},
     config::Settings,
     node::Node,
     routing::{Completion, ConnKey, Router},
     session::{Session, Spare},
+    store::allocated,
 };
 
 /// The error for a client that connects while there are as many as allowed.
@@ -38,12 +37,6 @@ const PROTECTED: &str = "DENIED This node is in protected mode: it has no passwo
     machine only. To let others in, set a password (requirepass in its configuration, --requirepass when it starts, or \
     CONFIG SET requirepass from its own machine). Or, if only trusted clients can reach its port, switch the mode \
     off: CONFIG SET protected-mode no from its own machine, and protected-mode no in its configuration";
-
-/// A connection with more bytes than this to send is not read from.
-const UNSENT_LIMIT: usize = 1 << 20;
-
-/// Pieces that are sent at once, at most.
-const PIECES_AT_ONCE: usize = 64;
 
 /// Bytes of a long command that are read before others have their turn, at most.
 const READ_ON_LIMIT: usize = 1 << 20;
@@ -58,19 +51,19 @@ const SPARE_SHARE: usize = 16;
 /// Room that a long command gets at once. If it has more bytes than this, it gets as much again as has come.
 const ROOM_LIMIT: usize = 64 << 20;
 
-/// How many pieces a connection keeps room for while it has nothing to send.
-const PIECES_KEPT: usize = 4;
-
 pub(super) struct Connection {
     pub(super) dirty: Cell<bool>,
     hold: Hold,
     key: ConnKey,
     writes: Writes,
     pub(super) shared: Arc<Shared>,
-    session: RefCell<Session>,
+    pub(super) session: RefCell<Session>,
     /// What came and was not used yet: an incomplete command, or commands behind one that waits.
     input: RefCell<Vec<u8>>,
-    unsent: RefCell<VecDeque<Bytes>>,
+    pub(super) unsent: RefCell<SendQueue>,
+    pub(super) charged: Cell<Charged>,
+    /// It has ended or is about to, and its buffers no longer count.
+    pub(super) is_gone: Cell<bool>,
     /// Its commands have run on this node since it was last sent anything.
     ran_here: Cell<bool>,
     broken: Cell<bool>,
@@ -80,8 +73,8 @@ pub(super) struct Connection {
     holds_commands: Cell<bool>,
 }
 
-// With the two counters of its `Rc`, it fits into a size class of the allocator; the next one has 768 bytes.
-const _: () = assert!(size_of::<Connection>() + 16 <= 640);
+// With the two counters of its `Rc`, it fits into a size class of the allocator; the next one has 896 bytes.
+const _: () = assert!(size_of::<Connection>() + 16 <= 768);
 
 impl Connection {
     pub(super) fn new(
@@ -117,6 +110,8 @@ impl Connection {
             session: RefCell::new(Session::new(client, key)),
             input: RefCell::default(),
             unsent: RefCell::default(),
+            charged: Cell::default(),
+            is_gone: Cell::new(false),
             ran_here: Cell::new(false),
             broken: Cell::new(false),
             ended: Cell::new(false),
@@ -176,12 +171,48 @@ impl Connection {
         }
     }
 
-    /// Closes the connection if its client has left messages unread for too long.
-    pub(super) fn close_if_behind(&self, bound: Bound, now: u64) {
-        let session = self.session.borrow();
-        if let Some(mailbox) = session.client.mailbox.as_ref().filter(|_| session.client.subscriptions > 0) {
-            mailbox.check(bound, now);
+    /// Whether [`Self::measure`] may find anything.
+    #[inline]
+    pub(super) fn holds_buffers(&self) -> bool {
+        self.input.borrow().capacity() > 0
+            || !self.unsent.borrow().is_empty()
+            || self.session.borrow().holds_buffers()
+    }
+
+    /// The memory that the connection holds.
+    pub(super) fn measure(&self, router: &Router) -> Usage {
+        let (mut session, input) = (self.session.borrow_mut(), self.input.borrow());
+        session.output.set_gathered(router.gathered(self.key));
+        let mut usage = Usage { input: input.len(), input_capacity: input.capacity(), ..session.measure() };
+        usage.allocated += allocated(input.capacity());
+        self.unsent.borrow().measure(&mut usage);
+        usage
+    }
+
+    /// Frees the buffers of a client that is being closed.
+    pub(super) fn drop_buffers(&self) {
+        self.session.borrow_mut().drop_buffers();
+        self.input.take();
+        self.unsent.take();
+    }
+
+    /// Checks whether the client reads, and lets it go on if it does not. Returns whether output is still unsent.
+    pub(super) fn tick(&self, of: &EventLoop) -> bool {
+        let mut unsent = self.unsent.borrow_mut();
+        let was_full = unsent.is_full();
+        if was_full {
+            let bytes_out = &mut of.router.borrow_mut().counted.bytes_out;
+            self.note_sent(unsent.send(bytes_out, |pieces| self.writes.probe(pieces)));
         }
+        unsent.tick(&of.node.clients.ledger.loans);
+        if was_full && !unsent.is_full() {
+            self.shared.signal.raise();
+        }
+        !unsent.is_empty()
+    }
+
+    fn note_sent(&self, result: io::Result<()>) {
+        self.broken.set(self.broken.get() || result.is_err());
     }
 
     /// Gives back memory that an idle connection does not need.
@@ -197,7 +228,7 @@ impl Connection {
 
     /// Sends as much as the socket takes, and adds that to `bytes_out`. If the node has lost its right to serve, it
     /// does not confirm what was run here: the client gets an error that says so, and the connection ends.
-    pub(super) fn flush(&self, serves: bool, bytes_out: &mut u64, spare: &mut Spare) {
+    pub(super) fn flush(&self, of: &EventLoop, serves: bool, bytes_out: &mut u64, spare: &mut Spare) {
         let ran_here = self.ran_here.replace(false);
         let mut session = self.session.borrow_mut();
         if ran_here && !serves {
@@ -208,28 +239,31 @@ impl Connection {
             session.client.closing = true;
         }
         let mut unsent = self.unsent.borrow_mut();
-        let owed = !unsent.is_empty();
-        if !owed && session.client.mailbox.is_some() {
+        let (owed, was_full) = (!unsent.is_empty(), unsent.is_full());
+        let client = &session.client;
+        // The stream for a replica stays in its mailbox, which times the soft limit of that class.
+        if client.mailbox.as_ref().is_some_and(|mailbox| !owed || (mailbox.has_portion() && !client.follows))
+        {
             session.output.reuse(spare);
             session.empty_mailbox();
         }
         if unsent.is_empty() && session.output.ready().shared.is_empty() {
             let reply = session.output.take_ready();
             if let Some(rest) = self.send(reply.bytes.as_slice(), bytes_out) {
-                unsent.push_back(spare.rest(reply.bytes, rest));
+                unsent.push_rest(reply.bytes, rest, spare);
             } else {
                 spare.keep(reply.bytes);
             }
         } else {
-            put(session.output.take_ready(), &mut unsent, spare);
-            self.send_pieces(&mut unsent, bytes_out);
+            unsent.push_reply(session.output.take_ready(), spare);
+            self.note_sent(unsent.send(bytes_out, |pieces| self.writes.try_write_vectored(pieces)));
         }
-        if unsent.is_empty() {
-            unsent.shrink_to(PIECES_KEPT);
+        if !owed && !unsent.is_empty() {
+            of.accounts.behind.borrow_mut().insert(self.key);
         }
-        self.shared.output.store(unsent.iter().map(Bytes::len).sum(), Ordering::Relaxed);
         // Only if something has changed. Otherwise the task would spin while the client reads nothing.
-        if self.is_served(&session, &unsent) || self.broken.get() || owed == unsent.is_empty() {
+        let has_changed = owed == unsent.is_empty() || was_full != unsent.is_full();
+        if has_changed || self.is_served(&session, &unsent) || self.broken.get() {
             self.shared.signal.raise();
         }
     }
@@ -254,31 +288,11 @@ impl Connection {
         None
     }
 
-    /// Sends pieces until there are none or the socket takes no more.
-    fn send_pieces(&self, pieces: &mut VecDeque<Bytes>, bytes_out: &mut u64) {
-        while !pieces.is_empty() {
-            let mut slices = [IoSlice::new(&[]); PIECES_AT_ONCE];
-            let filled = slices.iter_mut().zip(&*pieces);
-            let count = filled.map(|(slice, piece)| *slice = IoSlice::new(piece)).count();
-            match self.writes.try_write_vectored(&slices[..count]) {
-                Ok(sent) if sent > 0 => {
-                    *bytes_out += sent as u64;
-                    advance(pieces, sent);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                _ => {
-                    self.broken.set(true);
-                    pieces.clear();
-                }
-            }
-        }
-    }
-
     /// Reads the rest of a long command directly into `input`, as far as it has come.
     fn read_on(self: &Rc<Self>, of: &Rc<EventLoop>, reads: &Reads) {
         let missing = self.session.borrow().wanted();
         let wanted = missing.min(READ_ON_LIMIT);
-        if wanted < READ_BUFFER {
+        if wanted < READ_BUFFER || self.is_gone.get() {
             return;
         }
         let (mut input, mut read) = (self.input.borrow_mut(), 0);
@@ -294,10 +308,6 @@ impl Connection {
         self.run(of, read, &[]);
     }
 
-    fn unsent_bytes(&self) -> usize {
-        self.unsent.borrow().iter().map(Bytes::len).sum()
-    }
-
     fn is_over(&self) -> bool {
         // The end of a time slice drops no commands, even if the client has gone without its replies.
         let only_rests = || self.session.borrow().rests() && self.may_run_kept();
@@ -307,7 +317,7 @@ impl Connection {
     }
 
     /// Whether the connection has come to its end and its client was sent all that it is owed.
-    fn is_served(&self, session: &Session, unsent: &VecDeque<Bytes>) -> bool {
+    fn is_served(&self, session: &Session, unsent: &SendQueue) -> bool {
         if !(unsent.is_empty() && session.output.ready().is_empty()) {
             return false;
         }
@@ -347,6 +357,11 @@ impl Connection {
                 let used = session.receive_shared(&whole, router);
                 *input = whole[used..].to_vec();
             } else {
+                let (missing, have) = (session.wanted(), input.len());
+                if missing >= fresh.len().max(HEAD_READ) && input.capacity() - have < fresh.len() {
+                    // Doubling the buffer would charge the client for more than its command needs.
+                    input.reserve_exact(room_for(missing, have));
+                }
                 input.extend_from_slice(fresh);
                 let used = session.receive(&input, router);
                 input.drain(..used);
@@ -354,7 +369,6 @@ impl Connection {
                     *input = Vec::new();
                 }
             }
-            self.shared.input.store(input.len(), Ordering::Relaxed);
             let rests = session.rests();
             self.holds_commands.set(!input.is_empty() && (rests || !session.may_go_on()));
             if rests {
@@ -373,6 +387,7 @@ impl Connection {
             drop(input);
             rests
         });
+        of.account(self);
         of.owe_client(self);
         rests
     }
@@ -407,8 +422,14 @@ impl Connection {
 
     fn wants_input(&self) -> bool {
         let session = self.session.borrow();
-        let may_read = session.may_go_on() || session.waits_for_data();
-        may_read && !self.ended.get() && self.unsent_bytes() < UNSENT_LIMIT
+        let unsent = self.unsent.borrow();
+        let may_read = if session.client.closing {
+            // The client may not read its last replies before it has written the rest, which is dropped.
+            !unsent.is_empty()
+        } else {
+            (session.may_go_on() || session.waits_for_data()) && !unsent.is_full()
+        };
+        may_read && !self.ended.get()
     }
 
     /// How much is read at once into the loop's buffer.
@@ -419,7 +440,7 @@ impl Connection {
 
     /// Whether commands that were kept can run now.
     fn may_run_kept(&self) -> bool {
-        let may_go_on = self.session.borrow().may_go_on() && self.unsent_bytes() < UNSENT_LIMIT;
+        let may_go_on = self.session.borrow().may_go_on() && !self.unsent.borrow().is_full();
         may_go_on && !self.input.borrow().is_empty()
     }
 }
@@ -436,31 +457,6 @@ fn refuse(of: &EventLoop, socket: Socket, text: &str) -> io::Error {
     // The connection ends here, whether this is sent or not.
     let _ = socket.end(format!("-{text}\r\n").as_bytes());
     io::Error::other(text)
-}
-
-/// Queues a reply: its bytes, with the values that it shares between them.
-fn put(reply: Reply, unsent: &mut VecDeque<Bytes>, spare: &mut Spare) {
-    let Reply { bytes, shared, .. } = reply;
-    let mut bytes = spare.rest(bytes, 0);
-    let mut done = 0;
-    for (at, value) in shared {
-        unsent.push_back(bytes.split_to(at - done));
-        done = at;
-        unsent.push_back(value);
-    }
-    unsent.push_back(bytes);
-    unsent.retain(|piece| !piece.is_empty());
-}
-
-/// Takes bytes away that were sent.
-fn advance(pieces: &mut VecDeque<Bytes>, mut sent: usize) {
-    while let Some(front) = pieces.front_mut() {
-        if front.len() > sent {
-            return front.advance(sent);
-        }
-        sent -= front.len();
-        pieces.pop_front();
-    }
 }
 
 /// What a connection's task wakes for.
@@ -487,6 +483,9 @@ pub(super) fn serve(
             let wants = this.wants_input().then_some(most);
             let owes = !this.unsent.borrow().is_empty();
             match poll_fn(|cx| this.poll_event(cx, &mut reads, &of, wants, owes)).await {
+                Event::Read(Ok(1..)) if this.session.borrow().client.closing => {
+                    tokio::task::yield_now().await
+                }
                 Event::Read(Ok(len)) if len > 0 => {
                     // The buffer is the loop's: no other task runs between the read and this.
                     let rests = this.run(&of, 0, &of.buffer.borrow()[..len]);
@@ -521,6 +520,12 @@ pub(super) fn serve(
                 break;
             }
         }
+        match this.shared.closed() {
+            Some(Closed::Evicted) => of.node.stats.evicted_clients.add(1),
+            Some(Closed::OutputLimit) => of.node.stats.output_limit_disconnections.add(1),
+            Some(Closed::Killed) | None => {}
+        }
+        of.release(this);
         of.clients.borrow_mut().remove(&this.key);
         of.node.clients.leave(this.shared.id);
         of.node.pubsub.leave(this.shared.id);

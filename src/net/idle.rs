@@ -14,18 +14,17 @@ const STEP: u64 = 250_000;
 const AT_ONCE: usize = 16;
 
 impl EventLoop {
-    /// Closes connections whose clients have been silent for longer than the setting `timeout`, or do not read messages.
+    /// Closes connections whose clients have been silent for longer than the setting `timeout`.
     /// Connections that have stopped writing give memory back.
     pub(super) async fn sweep_clients(self: Rc<Self>) {
         loop {
             tokio::time::sleep(SWEEP).await;
             let (settings, mut now) = (self.node.config.load(), self.node.clock.boot());
-            let (timeout, bound) =
-                (u64::from(settings.timeout) * 1_000_000_000, settings.output_limits.messages());
+            let timeout = u64::from(settings.timeout) * 1_000_000_000;
             let clients: Vec<_> = self.clients.borrow().values().map(Rc::downgrade).collect();
             for some in clients.chunks(AT_ONCE) {
                 for client in some.iter().filter_map(|client| client.upgrade()) {
-                    client.close_if_behind(bound, now);
+                    self.account(&client);
                     if timeout > 0 {
                         client.close_if_idle(now, timeout);
                     }

@@ -29,6 +29,8 @@ const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 pub(super) struct Link {
     stream: RefCell<Option<Rc<Stream>>>,
     task: Task,
+    /// The bytes that are charged for the input buffer.
+    charged: Cell<usize>,
     /// Wakes the task that waits for the peer's node to be in the topology.
     pub(super) topology: Notify,
 }
@@ -98,6 +100,7 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
         () = stream.lost(&of.bus, || of.address_of(peer)) => {}
     }
     *link.stream.borrow_mut() = None;
+    of.account_common(&link.charged, 0);
     of.with_router(|router| {
         router.turn();
         router.link_down(peer);
@@ -138,6 +141,7 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
                 Some(())
             })
         });
+        of.account_common(&link.charged, input.capacity());
         if !sound {
             tracing::error!("a peer sent bytes that are no reply; the link is closed");
             return;
@@ -175,13 +179,24 @@ pub(super) struct PeerConnection {
     key: ConnKey,
     stream: Stream,
     task: Task,
+    /// The bytes that are charged for the input buffer, and for `out`.
+    charged_input: Cell<usize>,
+    charged_output: Cell<usize>,
 }
 
 impl PeerConnection {
     pub(super) fn new(stream: Detached, key: ConnKey) -> io::Result<Rc<Self>> {
         let stream = Stream::new(stream.attach()?);
-        let (dirty, out, ran_here, lost, task) = Default::default();
-        Ok(Rc::new(Self { dirty, out, ran_here, lost, key, stream, task }))
+        let (dirty, out, ran_here, lost, task, charged_input, charged_output) = Default::default();
+        Ok(Rc::new(Self { dirty, out, ran_here, lost, key, stream, task, charged_input, charged_output }))
+    }
+
+    /// Measures the buffer of the replies.
+    pub(super) fn account(&self, of: &EventLoop) {
+        of.account_common(
+            &self.charged_output,
+            if self.lost.get() { 0 } else { self.out.borrow().capacity() },
+        );
     }
 
     /// Tells the peer that this node stops, and that requests without an answer were not run. The peer then closes the
@@ -204,16 +219,19 @@ impl PeerConnection {
             self.lost.set(true);
         }
         let mut out = self.out.borrow_mut();
+        let was_full = out.len() >= OWED_LIMIT;
         if self.lost.get() || out.send(|bytes| self.stream.try_write(bytes)).is_err() {
             self.close();
+        } else if was_full && out.len() < OWED_LIMIT {
+            self.task.wake.notify_one();
         } else if !out.is_empty() {
             self.task.await_room();
         }
     }
 }
 
-/// Replies that a peer may be owed, in bytes, before its next requests are read.
-const OWED_LIMIT: usize = 64 << 20;
+/// Replies that a peer may be owed, in bytes, before its next requests are run.
+const OWED_LIMIT: usize = 1 << 20;
 
 /// Runs a peer's requests until its connection ends.
 pub(super) async fn serve(of: Rc<EventLoop>, connection: Rc<PeerConnection>) {
@@ -223,6 +241,9 @@ pub(super) async fn serve(of: Rc<EventLoop>, connection: Rc<PeerConnection>) {
         () = connection.stream.lost(&of.bus, || of.router.borrow().address_of_caller(key)) => {}
     }
     of.peers.borrow_mut().remove(&key);
+    connection.lost.set(true);
+    connection.account(&of);
+    of.account_common(&connection.charged_input, 0);
     of.with_router(|router| router.forget_peer(key));
     of.ended.notify_one();
 }
@@ -237,8 +258,10 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
         let owed = this.out.borrow().len();
         this.task.awaits_room.set(owed > 0);
         let mut more = false;
+        let has_request = !matches!(frame::split(&input), Ok(None));
         tokio::select! {
-            ready = this.stream.readable(), if owed < OWED_LIMIT => {
+            () = std::future::ready(()), if has_request && owed < OWED_LIMIT => more = true,
+            ready = this.stream.readable(), if !has_request && owed < OWED_LIMIT => {
                 match ready.and_then(|()| read(&this.stream, of, &mut input)) {
                     Ok(filled) => more = filled,
                     Err(_) => return,
@@ -256,13 +279,16 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
         if this.lost.get() {
             return;
         }
-        let sound = of.with_router(|router| {
-            router.turn();
-            // Replies of requests that complete meanwhile are added later, behind these.
-            let is_sound = router.serve_frames(this.key, &mut input, this.out.borrow_mut().tail());
-            this.ran_here.set(this.ran_here.get() | router.ran);
-            is_sound
-        });
+        let is_full = this.out.borrow().len() >= OWED_LIMIT;
+        let sound = is_full
+            || of.with_router(|router| {
+                router.turn();
+                // Replies of requests that complete meanwhile are added later, behind these.
+                let is_sound = router.serve_frames(this.key, &mut input, this.out.borrow_mut().tail());
+                this.ran_here.set(this.ran_here.get() | router.ran);
+                is_sound
+            });
+        of.account_common(&this.charged_input, input.capacity());
         if !sound {
             tracing::error!("a peer sent bytes that are no request; its connection is closed");
             return;

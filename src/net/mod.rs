@@ -5,6 +5,7 @@
 //! [`Node`]. A turn of the loop reads what has come from all sockets that are ready, runs it, and then sends: what
 //! connections and links are owed goes out at the end, one send each ([`EventLoop::flush`]), unless it [waits](held).
 
+mod budget;
 mod busy_pause;
 mod configure;
 mod connection;
@@ -14,6 +15,7 @@ mod idle;
 mod link;
 pub mod listen;
 pub mod loading;
+mod send_queue;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -39,6 +41,7 @@ use tokio::{
 };
 
 use self::{
+    budget::Accounts,
     busy_pause::BusyPause,
     connection::Connection,
     handshakes::Greeted,
@@ -62,7 +65,7 @@ use crate::{
     replication,
     routing::{Asker, ConnKey, LogPositions, Parking, Router},
     runtime::{tasks, ticks},
-    session::Spare,
+    session::{MEASURED_FROM, Spare},
     tls::{self, Detached},
 };
 
@@ -158,6 +161,7 @@ pub(crate) struct EventLoop {
     /// The connections that are owed something.
     owed: RefCell<Vec<Unsent>>,
     held: Held,
+    accounts: Accounts,
     /// Clients that have got messages, and what wakes the loop to send all that it owes.
     arrivals: Arc<Arrivals>,
     /// An empty list, whose memory serves to take their numbers from there.
@@ -216,6 +220,7 @@ impl EventLoop {
         tasks::local("deadlines", Rc::clone(&this).end_overdue_waits());
         tasks::local("pauses", Rc::clone(&this).end_pauses());
         tasks::local("idle", Rc::clone(&this).sweep_clients());
+        tasks::local("buffers", Rc::clone(&this).watch_buffers(start.index == 0));
         tasks::local("peers", Rc::clone(&this).accept_peers(peers));
         this.node.memory.count_thread_as_startup();
         this.end(phase, start.retired).await;
@@ -241,6 +246,7 @@ impl EventLoop {
             links: RefCell::default(),
             owed: RefCell::default(),
             held: Held::default(),
+            accounts: Accounts::default(),
             arrivals: Arc::default(),
             arrived: RefCell::default(),
             ended: Notify::new(),
@@ -635,12 +641,16 @@ impl EventLoop {
         for completion in completions.drain(..) {
             let connection = self.clients.borrow().get(&completion.conn).cloned();
             if let Some(connection) = connection {
+                let is_large = completion.reply.len() >= MEASURED_FROM;
                 connection.complete(
                     completion,
                     ran,
                     &mut self.router.borrow_mut(),
                     &mut self.spare.borrow_mut(),
                 );
+                if is_large {
+                    self.account(&connection);
+                }
                 self.owe_client(&connection);
             }
         }
@@ -713,12 +723,14 @@ impl EventLoop {
                 Unsent::Client(client) => {
                     client.dirty.set(false);
                     if !self.held.keep(&client, serves) {
-                        client.flush(serves, &mut bytes_out, &mut spare);
+                        client.flush(self, serves, &mut bytes_out, &mut spare);
                     }
+                    self.account(&client);
                 }
                 Unsent::Peer(peer) => {
                     peer.dirty.set(false);
                     peer.flush(serves);
+                    peer.account(self);
                 }
             }
         }
@@ -731,6 +743,7 @@ impl EventLoop {
         for (link, queue) in self.links.borrow().iter().zip(&mut router.peers) {
             link.flush(queue);
         }
+        self.account_router(&router, spare.bytes());
         self.busy_pause.end_turn(self.readers.take(), router.awaits_peers());
     }
 }

@@ -226,6 +226,18 @@ impl Writes {
         }
     }
 
+    /// Like [`Self::try_write_vectored`], but tries even if the socket was not reported as writable. The system reports
+    /// that only when a large part of the send buffer is free, which takes long with a slow reader.
+    pub(super) fn probe(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(writes) => SockRef::from(writes.as_ref()).send_vectored(pieces),
+            Self::Unix(writes) => SockRef::from(writes.as_ref()).send_vectored(pieces),
+            Self::Tls(TlsWrites { half, channel }) => {
+                channel.borrow_mut().send(pieces, |tls| SockRef::from(half.as_ref()).send(tls))
+            }
+        }
+    }
+
     /// Waits until the socket takes more, or has failed.
     pub(super) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {

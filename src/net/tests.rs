@@ -99,7 +99,7 @@ fn a_client_that_takes_no_replies_leaves_the_loop_at_rest() {
         let (mut client, stream) = connected().await;
         this.greet(PortKind::Client, Socket::Tcp(stream, client.local_addr().unwrap()));
         let shared = this.node.clients.list().remove(0);
-        let (commands, unsent) = (|| this.node.tallies.calls(), || shared.output.load(Ordering::Relaxed));
+        let (commands, unsent) = (|| this.node.tallies.calls(), || shared.buffers.output());
         client.write_all(&command(&["SET", "k", &"v".repeat(100_000)])).await.unwrap();
         until(|| commands() == 1).await;
         // As many replies as both sockets take, and one more.
@@ -111,7 +111,7 @@ fn a_client_that_takes_no_replies_leaves_the_loop_at_rest() {
         }
         let ping = command(&["PING"]);
         client.write_all(&ping[..ping.len() / 2]).await.unwrap();
-        until(|| shared.input.load(Ordering::Relaxed) > 0).await;
+        until(|| shared.buffers.input() > 0).await;
         let read = reads_at_rest(&clock).await;
         assert!(unsent() > 0 && read < 100, "{} bytes unsent, and the clock was read {read} times", unsent());
         // It goes on where it was.
@@ -394,6 +394,29 @@ fn a_peer_that_takes_no_replies_leaves_the_loop_at_rest() {
             got.drain(..reply.1);
         }
         assert!(got.is_empty() && left() == 0);
+    });
+}
+
+#[test]
+fn a_peer_that_reads_late_is_owed_few_replies_and_gets_all() {
+    with_loop(async |this, _| {
+        let (mut there, stream) = connected().await;
+        let connection = PeerConnection::new(stream.into_std().unwrap().into(), this.new_key()).unwrap();
+        tasks::local("peer", link::serve(Rc::clone(&this), Rc::clone(&connection)));
+        let owed = || connection.out.borrow().len();
+        there.write_all(&peer_request(0, &["SET", "k", &"v".repeat(100_000)])).await.unwrap();
+        let requests: Vec<u8> = (1..=500).flat_map(|id| peer_request(id, &["GET", "k"])).collect();
+        there.write_all(&requests).await.unwrap();
+        until(|| this.node.stats.served_for_peers.get() > 1).await;
+        let_all_run(1_000).await;
+        assert!((1..3 << 20).contains(&owed()), "{} bytes are owed", owed());
+        assert!(this.node.clients.buffered() >= owed() as u64);
+        let (mut got, mut ids) = (Vec::new(), Vec::new());
+        while ids.len() <= 500 {
+            there.read_buf(&mut got).await.unwrap();
+            assert!(frame::take_all(&mut got, |body| frame::reply(body).map(|reply| ids.push(reply.id))));
+        }
+        assert!(ids.into_iter().eq(0..=500));
     });
 }
 

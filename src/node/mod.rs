@@ -10,8 +10,8 @@ use ringfort_cluster::{Incarnation, Member, NodeId, Topology};
 
 use crate::{
     acl::{Denials, Users},
-    clients::Clients,
-    config::Config,
+    clients::{Clients, eviction::Budget},
+    config::{Config, Settings},
     env::Clock,
     node::memory::Memory,
     pubsub::PubSub,
@@ -125,6 +125,12 @@ impl Node {
         let settings = self.config.load();
         let gauge = self.memory.gauge(&self.store, &settings);
         self.memory.pressure.review(&self.store, settings.policy, &gauge, self.clock.boot());
+    }
+
+    /// How much the buffers of all clients may take together.
+    pub fn client_budget(&self, settings: &Settings) -> Budget {
+        let spare = self.memory.allowance().for_clients(settings.maxmemory);
+        Budget::new(settings.maxmemory_clients.bytes(settings.maxmemory), spare, self.clients.ledger.common())
     }
 
     /// The server that the cluster follows, and how far it is.

@@ -171,6 +171,24 @@ pub const METRICS: &[Metric] = &[
     }),
     count("clients_accepted_total", "Connections that were accepted.", |stats| &stats.connections),
     count("clients_refused_total", "Connections that were refused.", |stats| &stats.connections_refused),
+    gauge(
+        "clients_buffer_bytes",
+        "Memory in buffers for clients, which does not count for maxmemory.",
+        |facts| facts.node.clients.buffered() as f64,
+    ),
+    gauge("clients_buffer_limit_bytes", "Budget for the buffers of all clients.", |facts| {
+        facts.node.client_budget(&facts.node.config.load()).bytes as f64
+    }),
+    count(
+        "clients_evicted_total",
+        "Clients that were closed because buffers exceeded that budget.",
+        |stats| &stats.evicted_clients,
+    ),
+    count(
+        "clients_output_limit_disconnections_total",
+        "Clients that were closed because their output exceeded its limit.",
+        |stats| &stats.output_limit_disconnections,
+    ),
     count("clients_received_bytes_total", "Bytes that clients sent.", |stats| &stats.bytes_in),
     count("clients_sent_bytes_total", "Bytes that were sent to clients.", |stats| &stats.bytes_out),
     Metric {

@@ -162,6 +162,7 @@ impl PubSub {
             return Err(TooMany);
         }
         *bytes += cost;
+        mailbox.subscription_bytes.fetch_add(cost, Relaxed);
         subscriber.names[kind as usize].insert(Arc::clone(&name));
         let count = subscriber.count(kind);
         let audience = audience.entry(Arc::clone(&name)).or_default();
@@ -176,6 +177,9 @@ impl PubSub {
         let mut tables = lock(&self.tables);
         let Some(subscriber) = tables.subscribers.get_mut(&client) else { return Count(0) };
         let taken = subscriber.names[kind as usize].take(name);
+        if taken.is_some() {
+            subscriber.mailbox.subscription_bytes.fetch_sub(name.len() + SUBSCRIPTION_BYTES, Relaxed);
+        }
         let count = subscriber.count(kind);
         if subscriber.names.iter().all(BTreeSet::is_empty) {
             tables.subscribers.remove(&client);

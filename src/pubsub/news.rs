@@ -199,6 +199,11 @@ pub enum Heard {
 }
 
 impl PubSub {
+    /// Bytes of the messages that wait for other nodes. The queues share their messages, so the longest one counts.
+    pub fn unheard_bytes(&self) -> usize {
+        lock(&self.tables).peers.all.values().map(|peer| peer.bytes).max().unwrap_or(0)
+    }
+
     /// Takes over which other nodes there are. Returns whether clients of this node may have missed messages: it was
     /// declared dead.
     pub fn meet(&self, version: Version, me: Member, others: &[Member], (bound, now): (Bound, u64)) -> bool {

@@ -14,7 +14,7 @@ use lru::LruCache;
 use ringfort_protocol::{Resp, reply};
 use smallvec::SmallVec;
 
-use super::{Kind, PubSub, Tables};
+use super::{Kind, PubSub, SUBSCRIPTION_BYTES, Tables};
 use crate::{
     clients::{
         mailbox::{Bound, Mailbox, Post},
@@ -54,7 +54,8 @@ struct Tracker {
 
 impl Tracking {
     pub(super) fn remove(&mut self, client: u64) {
-        let Some(Tracker { mode, .. }) = self.clients.remove(&client) else { return };
+        let Some(Tracker { mode, mailbox, .. }) = self.clients.remove(&client) else { return };
+        mailbox.subscription_bytes.fetch_sub(prefix_bytes(&mode), Relaxed);
         for prefix in prefixes(&mode) {
             if let Some(clients) = self.prefixes.get_mut(&prefix) {
                 clients.remove(&client);
@@ -95,7 +96,8 @@ impl Tables {
             }
             None => reply::null_array(&mut post.bytes, if is_push { Resp::V3 } else { Resp::V2 }),
         }
-        mailbox.put(&post, bound, now);
+        // `bound` is for subscribers. The event loop of any other client applies the limit of the class `normal`.
+        mailbox.put(&post, if mailbox.client.subscribes.load(Relaxed) { bound } else { Bound::NONE }, now);
     }
 
     /// A key has changed; `None`: all may have. `writer` is the client of this node that has changed it.
@@ -139,6 +141,11 @@ fn prefixes(mode: &Mode) -> Vec<Box<[u8]>> {
     }
 }
 
+/// Approximate bytes of memory that the prefixes of a client take.
+fn prefix_bytes(mode: &Mode) -> usize {
+    mode.prefixes.iter().map(|prefix| prefix.len() + SUBSCRIPTION_BYTES).sum()
+}
+
 /// Figures for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
@@ -160,6 +167,7 @@ impl PubSub {
         for prefix in prefixes(&mode) {
             tables.tracking.prefixes.entry(prefix).or_default().insert(id);
         }
+        client.subscription_bytes.fetch_add(prefix_bytes(&mode), Relaxed);
         tables.tracking.clients.insert(id, Tracker { mode, mailbox: Arc::clone(client), is_blank: false });
         Ok(())
     }

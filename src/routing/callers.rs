@@ -17,6 +17,9 @@ use crate::{
 /// Memory that a loop keeps for the replies to requests of peers, in bytes.
 const SPARE_REPLY_LIMIT: usize = 16 << 10;
 
+/// Bytes of replies after which [`Router::serve_frames`] leaves the remaining requests for its next call.
+const SERVED_LIMIT: usize = 1 << 20;
+
 /// What a node sends to say who sends requests by a link: followed by its id and its incarnation. Without a reply.
 pub(super) const CALLER: &[u8] = b"link.caller";
 
@@ -63,10 +66,14 @@ impl Router {
 
     /// Runs the requests in the frames that have come whole on connection `conn` from a peer, and removes them from `input`.
     /// Their replies are appended to `out`, or follow among the completions. Returns `false` at what makes no sense.
+    /// Whole frames remain in `input` if the replies have reached `SERVED_LIMIT`.
     pub fn serve_frames(&mut self, conn: ConnKey, input: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
-        let mut used = 0;
+        let (mut used, full) = (0, out.len() + SERVED_LIMIT);
         let is_sound = loop {
+            if out.len() >= full {
+                break true;
+            }
             let rest = &input[used..];
             if batch.is_over() {
                 self.look_ahead_at_frames(&mut batch, rest);

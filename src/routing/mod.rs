@@ -15,6 +15,7 @@ mod atomic;
 mod attempt;
 mod batch;
 mod blocking;
+mod buffers;
 mod callers;
 mod changes;
 mod clients;

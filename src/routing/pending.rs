@@ -5,12 +5,13 @@
 //! forgotten. [`Router::finish`] answers it, [`Router::end`] ends its wait, whatever it waits for.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
 use ringfort_cluster::ShardId;
 use ringfort_protocol::{Args, Resp, encode_command};
+use rustc_hash::FxBuildHasher;
 use slab::Slab;
 use smallvec::SmallVec;
 
@@ -34,6 +35,9 @@ use crate::{
     telemetry::commandlog::{Kind, kept},
 };
 
+/// How many requests an empty table keeps room for.
+const ROOM_KEPT: usize = 4096;
+
 /// Names a pending request of one loop. Names are used again once a request is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PendingId(pub(super) u32);
@@ -53,6 +57,8 @@ pub(super) struct Pending {
     until: Option<u64>,
     /// Bytes that its arguments take.
     pub(super) bytes: usize,
+    /// Bytes of the partial replies that its task holds.
+    pub(super) gathered: usize,
     /// It has waited until somebody could run it.
     pub(super) was_unrouted: bool,
     /// It is for this peer, whatever it has.
@@ -134,6 +140,10 @@ impl From<CommandError> for Answer {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     all: Slab<Pending>,
+    /// Bytes of the arguments and the partial replies of all requests.
+    pub(super) bytes: usize,
+    /// Bytes of partial replies, by connection.
+    pub(super) gathered: HashMap<ConnKey, usize, FxBuildHasher>,
     /// Those that nobody can run, by the order in which they came.
     pub(super) unrouted: BTreeMap<u64, PendingId>,
     pub(super) unrouted_bytes: usize,
@@ -148,6 +158,18 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// Bytes of memory that the table and its requests hold.
+    pub(super) fn allocated(&self) -> usize {
+        self.bytes + self.all.len() * size_of::<Owned>() + self.all.capacity() * size_of::<Pending>()
+    }
+
+    /// Frees the room that a burst of requests has left behind.
+    pub(super) fn shrink(&mut self) {
+        if self.all.is_empty() && self.all.capacity() > ROOM_KEPT {
+            self.all = Slab::new();
+        }
+    }
+
     pub(super) fn get(&self, id: PendingId) -> Option<&Pending> {
         self.all.get(id.0 as usize)
     }
@@ -194,6 +216,7 @@ impl Router {
         };
         let (ending, until, was_unrouted, may_have_run, state) = (None, None, false, false, State::Moving);
         let bytes = request.args.capacity();
+        self.pending.bytes += bytes;
         let pending = Pending {
             asker,
             request,
@@ -203,6 +226,7 @@ impl Router {
             ending,
             until,
             bytes,
+            gathered: 0,
             was_unrouted,
             to: None,
             may_have_run,
@@ -371,6 +395,7 @@ impl Router {
     fn remove(&mut self, id: PendingId) -> Option<Pending> {
         self.leave_state(id);
         let pending = self.pending.all.try_remove(id.0 as usize)?;
+        self.note_removed(&pending);
         if let Some(until) = pending.until {
             self.deadlines.remove(&(until, id));
         }

@@ -370,6 +370,7 @@ impl Router {
 
     /// Passes a reply to the task that has asked.
     pub(super) fn answer_task(&mut self, task: PendingId, number: usize, answer: Answer) {
+        self.note_gathered(task, answer.reply.capacity());
         let Some(State::Task(Task { desk, .. })) = self.pending.get(task).map(|pending| &pending.state)
         else {
             return;

@@ -22,6 +22,11 @@ impl Outgoing {
         &mut self.buffer
     }
 
+    /// Bytes of memory that the queue holds.
+    pub fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
     /// Forgets everything.
     pub fn clear(&mut self) {
         self.advance(self.len());

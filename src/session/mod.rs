@@ -11,6 +11,7 @@ mod short;
 mod tests;
 mod time_slice;
 mod transaction;
+mod window;
 mod writes;
 
 use bytes::Bytes;
@@ -18,13 +19,13 @@ use ringfort_protocol::{Args, Limits, Parsed, Parser, Resp, Span, reply};
 use smallvec::smallvec;
 
 pub use self::{
-    output::{Output, Spare},
+    output::{MEASURED_FROM, Output, Spare},
     writes::Writes,
 };
 use self::{time_slice::TimeSlice, transaction::Transactions};
 use crate::{
     acl::{Context, UserId},
-    clients::{Client, Pause, PortKind, Replies, browsers::is_http},
+    clients::{Client, Pause, PortKind, Replies, browsers::is_http, buffers::Usage},
     commands::{
         self, Command, CommandError, Flags, Run, access,
         error::{is_error, is_refusal},
@@ -35,12 +36,6 @@ use crate::{
     store::Key,
     telemetry::commandlog::{Kind, kept},
 };
-
-/// Replies that a connection may be owed before its next request is read.
-pub const HOLES_LIMIT: usize = 4096;
-
-/// Bytes that a connection may be owed before its next request is read.
-pub const OUTPUT_LIMIT: usize = 64 << 20;
 
 /// A connection with more input than this, in bytes, runs beyond its [`TimeSlice`]: to move the rest would take longer than
 /// to run it.
@@ -103,6 +98,8 @@ pub struct Session {
     paused: bool,
     /// The next command waits until other connections have had their turn.
     rests: bool,
+    /// The last input was not used up.
+    has_more: bool,
     transactions: Transactions,
     /// The command that the client sent last: most are followed by the same one.
     recent: Option<&'static Command>,
@@ -130,6 +127,7 @@ impl Session {
             memory: None,
             paused: false,
             rests: false,
+            has_more: false,
             transactions: Transactions::default(),
             recent: None,
             last: None,
@@ -147,6 +145,9 @@ impl Session {
         if !std::mem::take(&mut self.rests) {
             self.output.begin_batch();
         }
+        if !self.has_more {
+            self.output.begin_pipeline();
+        }
         let users = &router.node.users;
         if self.client.users_version != users.version() && !self.client.renew_user(users) {
             self.client.closing = true;
@@ -160,7 +161,7 @@ impl Session {
         let mut may_be_short = None;
         while used < input.len() && self.may_go_on() {
             let rest = &input[used..];
-            if slice.is_over(router) && rest.len() <= REST_LIMIT {
+            if (slice.is_over(router) && rest.len() <= REST_LIMIT) || self.output.is_full() {
                 self.rests = true;
                 break;
             }
@@ -188,6 +189,7 @@ impl Session {
         router.batch = batch;
         router.client = 0;
         self.tell_last();
+        self.has_more = used < input.len();
         used
     }
 
@@ -265,15 +267,38 @@ impl Session {
     }
 
     /// Whether the next command is to be read now: not after QUIT, not while a command blocks or is paused, and not
-    /// while the client does not take what it is owed.
+    /// while too many requests are in flight.
     pub fn may_go_on(&self) -> bool {
         !self.client.closing
             && !self.paused
             && self.blocked_on.is_none()
             && (!self.postponed || self.output.holes() == 0)
-            && self.output.kept_bytes() < OUTPUT_LIMIT
-            && self.output.holes() < HOLES_LIMIT
-            && self.output.ready().bytes.len() < OUTPUT_LIMIT
+            && self.output.has_room()
+    }
+
+    /// Whether [`Session::measure`] may find anything.
+    #[inline]
+    pub fn holds_buffers(&self) -> bool {
+        !(self.output.is_small() && self.transactions.is_empty() && self.client.mailbox.is_none())
+    }
+
+    /// The memory that the session holds.
+    pub fn measure(&self) -> Usage {
+        let spans = self.spans.capacity() * size_of::<Span>();
+        let mut usage = Usage { requests: spans, allocated: spans, ..Usage::default() };
+        self.output.measure(&mut usage);
+        self.transactions.measure(&mut usage);
+        if let Some(mailbox) = &self.client.mailbox {
+            mailbox.measure(&mut usage);
+        }
+        usage
+    }
+
+    /// Frees the output and the transaction of a client that is being closed. It runs no more commands.
+    pub fn drop_buffers(&mut self) {
+        self.client.closing = true;
+        self.output.withdraw();
+        self.end_transaction();
     }
 
     /// Its command has begun to wait for data.
@@ -328,6 +353,7 @@ impl Session {
         {
             router.note_error(Some(command), &error);
         }
+        self.output.set_gathered(router.gathered(self.key));
         if self.blocked_on == Some(hole) {
             self.blocked_on = None;
             self.awaits_receipt = false;
@@ -553,7 +579,8 @@ impl Session {
             Run::Wait => self.wait(command, args, discard, router),
             Run::Transaction(step) => return self.transact(command, step, args, discard, router),
             Run::Control => {
-                let origin = Asker::Client { conn: self.key, hole: self.output.leave_hole(discard, command) };
+                let origin =
+                    Asker::Client { conn: self.key, hole: self.output.leave_hole(discard, command, 0) };
                 router.for_control.push((origin, args.into()));
             }
             _ => return self.run_on_data(command, seen, discard, router),
@@ -565,7 +592,7 @@ impl Session {
         match WaitFor::parse(args) {
             Err(error) => self.output.tail().error(&error),
             Ok(what) => {
-                let hole = self.output.leave_hole(discard, command);
+                let hole = self.output.leave_hole(discard, command, 0);
                 self.blocked_on = Some(hole);
                 router.wait(Asker::Client { conn: self.key, hole }, what, self.writes.all());
                 self.writes.forget_older_epochs();
@@ -630,7 +657,7 @@ impl Session {
                 Executed::Waits => {}
             }
         }
-        let hole = self.output.leave_hole(discard, command);
+        let hole = self.output.leave_hole(discard, command, seen.len);
         // A command that finds further keys may go to any shard, and one for all shards goes to each. No later command
         // may overtake these.
         let finds_keys = match command.run {
@@ -642,6 +669,7 @@ impl Session {
             self.blocked_on = Some(hole);
         }
         router.submit(Asker::Client { conn: self.key, hole }, request, &keys, place);
+        self.output.set_gathered(router.gathered(self.key));
         matches!(place, Place::Peer(_)) || is_walk(command)
     }
 
@@ -708,7 +736,7 @@ impl Session {
         self.speak();
         if let Some(later) = later {
             self.awaits_receipt = matches!(later, Later::Confirm { .. });
-            let hole = self.output.leave_hole(discard, command);
+            let hole = self.output.leave_hole(discard, command, 0);
             self.blocked_on = Some(hole);
             router.for_later.push((Asker::Client { conn: self.key, hole }, later));
         }

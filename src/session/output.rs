@@ -8,10 +8,15 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use ringfort_protocol::Resp;
 
+use super::window::{IN_FLIGHT_LIMIT, Window};
 use crate::{
-    clients::mailbox::Post,
-    commands::{Command, Reply, reply::Mark},
+    clients::{buffers::Usage, mailbox::Post},
+    commands::{
+        Command, Reply,
+        reply::{Mark, SHARE_FROM},
+    },
     routing::Hole,
+    store::allocated,
 };
 
 /// How many parts a connection keeps room for while it waits for no reply.
@@ -22,6 +27,13 @@ const PARTS_OF_BATCH: usize = 32;
 
 /// More bytes than this do not wait for the rest of their batch.
 const WHOLE_BATCH_LIMIT: usize = 16 << 10;
+
+/// Bytes of finished replies at which a connection sends them before it runs more commands.
+const OUTPUT_LIMIT: usize = 1 << 20;
+
+/// Finished replies of fewer bytes than this are not measured: they are sent in the same turn, or move to a queue that is
+/// measured. Valkey does not count its first 16 KiB either.
+pub const MEASURED_FROM: usize = 16 << 10;
 
 /// Buffers for replies. The connections of a loop share them, so an idle connection holds none.
 #[derive(Debug, Default)]
@@ -38,6 +50,11 @@ impl Spare {
     /// Larger buffers are not kept.
     const BUFFER_LIMIT: usize = 64 << 10;
 
+    /// Bytes that the buffers take.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// An empty buffer.
     pub fn take(&mut self) -> Vec<u8> {
         let buffer = self.buffers.pop().unwrap_or_default();
@@ -46,13 +63,17 @@ impl Spare {
     }
 
     /// What is still to be sent of a buffer, from this byte on. It may have to wait for long, so where it is short, it is
-    /// copied to memory of its own size, and others get the buffer.
-    pub fn rest(&mut self, buffer: Vec<u8>, from: usize) -> Bytes {
+    /// copied to memory of its own size, and others get the buffer. Also returns the capacity of the memory that it keeps.
+    pub fn rest(&mut self, mut buffer: Vec<u8>, from: usize) -> (Bytes, usize) {
         let size = buffer.capacity();
-        if size > Self::BUFFER_LIMIT || buffer.len() - from > size / 2 {
-            return Bytes::from(buffer).slice(from..);
+        if size > Self::BUFFER_LIMIT && buffer.len() < size - size / 4 {
+            buffer.shrink_to_fit();
         }
-        let rest = Bytes::copy_from_slice(&buffer[from..]);
+        if size > Self::BUFFER_LIMIT || buffer.len() - from > size / 2 {
+            let capacity = buffer.capacity();
+            return (Bytes::from(buffer).slice(from..), capacity);
+        }
+        let rest = (Bytes::copy_from_slice(&buffer[from..]), buffer.len() - from);
         self.keep(buffer);
         rest
     }
@@ -77,9 +98,12 @@ pub struct Output {
     waiting: VecDeque<Part>,
     /// The number of the first part in `waiting`.
     first: u64,
-    holes: usize,
-    /// Bytes of the replies in `waiting`, without the last part, which may still grow.
-    kept: usize,
+    /// The requests that the holes stand for.
+    window: Window,
+    /// The size of the replies in `waiting`, without the last part, which may still grow.
+    kept: Size,
+    /// Bytes of the partial replies that the router holds for the holes.
+    gathered: usize,
     /// The number of the batch whose requests are being run.
     batch: u32,
     /// The batch of the first reply in `ready`, if that is known.
@@ -88,8 +112,42 @@ pub struct Output {
 
 #[derive(Debug)]
 enum Part {
-    Hole { discard: bool, command: &'static Command, batch: u32 },
+    Hole { discard: bool, command: &'static Command, batch: u32, request: usize },
     Reply(Reply),
+}
+
+/// The size of replies, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    /// Their length, without large values.
+    len: usize,
+    /// The memory of their buffers.
+    capacity: usize,
+    /// The length of their large values.
+    shared: usize,
+}
+
+impl Size {
+    fn of(reply: &Reply) -> Self {
+        let shared = reply.shared.iter().map(|(_, value)| value.len()).sum();
+        Self { len: reply.bytes.len(), capacity: allocated(reply.bytes.capacity()), shared }
+    }
+
+    fn total(self) -> usize {
+        self.len + self.shared
+    }
+
+    fn add(&mut self, reply: &Reply) {
+        let Self { len, capacity, shared } = Self::of(reply);
+        *self =
+            Self { len: self.len + len, capacity: self.capacity + capacity, shared: self.shared + shared };
+    }
+
+    fn remove(&mut self, reply: &Reply) {
+        let Self { len, capacity, shared } = Self::of(reply);
+        *self =
+            Self { len: self.len - len, capacity: self.capacity - capacity, shared: self.shared - shared };
+    }
 }
 
 impl Output {
@@ -98,6 +156,13 @@ impl Output {
         self.batch = self.batch.wrapping_add(1);
         if self.waiting.is_empty() && self.ready.is_empty() {
             self.ready_batch = Some(self.batch);
+        }
+    }
+
+    /// All earlier input has run: if that is answered too, the next requests start a new pipeline.
+    pub(super) fn begin_pipeline(&mut self) {
+        if self.waiting.is_empty() {
+            self.window.begin_pipeline();
         }
     }
 
@@ -150,16 +215,17 @@ impl Output {
         self.ready.shared.extend(post.shared.iter().map(|(at, text)| (start + at, text.clone())));
     }
 
-    /// Leaves a hole for the reply to a command; with `discard`, nothing will be sent in its place.
-    pub fn leave_hole(&mut self, discard: bool, command: &'static Command) -> Hole {
+    /// Leaves a hole for the reply to a command; with `discard`, nothing will be sent in its place. `request` is the
+    /// size of the request that the router holds meanwhile, in bytes.
+    pub fn leave_hole(&mut self, discard: bool, command: &'static Command, request: usize) -> Hole {
         if let Some(Part::Reply(reply)) = self.waiting.back() {
-            self.kept += reply.bytes.len();
+            self.kept.add(reply);
         }
         if self.waiting.len() == PARTS_KEPT {
             self.waiting.reserve(PARTS_OF_BATCH - PARTS_KEPT);
         }
-        self.waiting.push_back(Part::Hole { discard, command, batch: self.batch });
-        self.holes += 1;
+        self.waiting.push_back(Part::Hole { discard, command, batch: self.batch, request });
+        self.window.start(request);
         Hole(self.first + self.waiting.len() as u64 - 1)
     }
 
@@ -169,9 +235,13 @@ impl Output {
         let index = hole.0.checked_sub(self.first)?;
         let parts = self.waiting.len();
         let part = self.waiting.get_mut(index as usize)?;
-        let Part::Hole { discard, command, batch } = *part else { return None };
-        self.holes -= 1;
-        let reply = if discard { Vec::new() } else { reply };
+        let Part::Hole { discard, command, batch, request } = *part else { return None };
+        self.window.finish(request, reply.len());
+        let mut reply = if discard { Vec::new() } else { reply };
+        if reply.len() >= SHARE_FROM {
+            // It is queued as it is, and only its length is known from then on.
+            reply.shrink_to_fit();
+        }
         if index == 0 {
             self.waiting.pop_front();
             self.first += 1;
@@ -181,11 +251,11 @@ impl Output {
             self.ready.extend(reply);
             self.move_up();
         } else {
-            let resp = self.ready.resp;
+            let reply = Reply { bytes: reply, ..Reply::new(self.ready.resp) };
             if index as usize + 1 < parts {
-                self.kept += reply.len();
+                self.kept.add(&reply);
             }
-            *part = Part::Reply(Reply { bytes: reply, ..Reply::new(resp) });
+            *part = Part::Reply(reply);
         }
         Some(command)
     }
@@ -195,7 +265,7 @@ impl Output {
             let Some(Part::Reply(reply)) = self.waiting.pop_front() else { return };
             self.first += 1;
             if !self.waiting.is_empty() {
-                self.kept -= reply.bytes.len();
+                self.kept.remove(&reply);
             }
             if reply.shared.is_empty() {
                 self.ready.extend(reply.bytes);
@@ -210,14 +280,63 @@ impl Output {
         }
     }
 
-    /// Bytes of replies that wait behind a hole; what was written last may not be counted yet.
-    pub fn kept_bytes(&self) -> usize {
-        self.kept
+    /// The size of the replies that wait behind a hole.
+    fn kept(&self) -> Size {
+        let mut kept = self.kept;
+        if let Some(Part::Reply(last)) = self.waiting.back() {
+            kept.add(last);
+        }
+        kept
+    }
+
+    /// Sets the bytes of the partial replies that the router holds for the holes.
+    pub fn set_gathered(&mut self, bytes: usize) {
+        self.gathered = bytes;
+    }
+
+    /// Whether another request may start before a hole is filled.
+    #[inline]
+    pub fn has_room(&self) -> bool {
+        self.waiting.is_empty()
+            || self.window.is_open() && self.kept().total() + self.gathered < IN_FLIGHT_LIMIT
+    }
+
+    /// Whether the finished replies should be sent before another command runs.
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        let shared: usize = self.ready.shared.iter().map(|(_, value)| value.len()).sum();
+        self.ready.bytes.len() + shared >= OUTPUT_LIMIT
+    }
+
+    /// Whether [`Output::measure`] would add nothing.
+    #[inline]
+    pub(super) fn is_small(&self) -> bool {
+        self.waiting.is_empty() && self.ready.shared.is_empty() && self.ready.bytes.len() < MEASURED_FROM
+    }
+
+    /// Adds the memory of the replies, and of the requests in flight, to `usage`.
+    pub(super) fn measure(&self, usage: &mut Usage) {
+        let ready = Size::of(&self.ready);
+        if ready.total() >= MEASURED_FROM {
+            usage.output += ready.total();
+            // The buffer is only borrowed for this turn, and its capacity may stem from another client.
+            usage.allocated += ready.len;
+            usage.shared += ready.shared;
+        }
+        if self.waiting.is_empty() {
+            return;
+        }
+        let kept = self.kept();
+        usage.output += kept.total() + self.gathered;
+        usage.allocated += kept.capacity + self.waiting.capacity() * size_of::<Part>();
+        usage.shared += kept.shared;
+        usage.requests += self.window.bytes();
+        usage.routed += self.window.bytes() + self.gathered;
     }
 
     /// Number of holes that are not filled.
     pub fn holes(&self) -> usize {
-        self.holes
+        self.window.count()
     }
 
     /// What can be sent now: the caller sends it and [takes it](Output::take_ready).
@@ -243,8 +362,7 @@ impl Output {
     pub fn withdraw(&mut self) {
         self.ready = Reply::new(self.ready.resp);
         self.first += self.waiting.len() as u64;
-        self.waiting.clear();
-        (self.holes, self.kept) = (0, 0);
+        (self.waiting, self.window, self.kept) = Default::default();
     }
 
     /// Writes replies in this version from now on.
@@ -264,7 +382,7 @@ mod tests {
     }
 
     fn leave_hole(output: &mut Output) -> Hole {
-        output.leave_hole(false, find(b"get").unwrap())
+        output.leave_hole(false, find(b"get").unwrap(), 0)
     }
 
     #[test]
@@ -322,12 +440,28 @@ mod tests {
             output.fill(second, b"+second\r\n".to_vec());
             output.tail().simple("more");
             let third = leave_hole(&mut output);
-            assert_eq!(output.kept_bytes(), "+second\r\n+more\r\n".len());
+            assert_eq!(output.kept().total(), "+second\r\n+more\r\n".len());
             output.fill(third, b"+third\r\n".to_vec());
             output.fill(first, b"+first\r\n".to_vec());
-            assert_eq!((output.holes(), output.kept_bytes()), (0, 0));
+            assert_eq!((output.holes(), output.kept().total()), (0, 0));
             assert_eq!(sent(&mut output), "+first\r\n+second\r\n+more\r\n+third\r\n");
         }
+    }
+
+    #[test]
+    fn large_replies_behind_a_hole_are_measured_and_stop_further_requests() {
+        let (mut output, value) = (Output::default(), Bytes::from(vec![0; IN_FLIGHT_LIMIT]));
+        let hole = output.leave_hole(false, find(b"get").unwrap(), 30);
+        assert!(output.has_room());
+        output.tail().bulk_shared(&value);
+        let mut usage = Usage::default();
+        output.measure(&mut usage);
+        assert_eq!((usage.shared, usage.requests), (value.len(), 30));
+        assert!(usage.output > value.len() && usage.allocated < 1_000 && !output.has_room());
+        output.fill(hole, b"+a\r\n".to_vec());
+        assert!(output.has_room() && output.is_full());
+        output.take_ready();
+        assert!(output.is_small() && !output.is_full());
     }
 
     #[test]
@@ -361,18 +495,19 @@ mod tests {
         };
         let long = buffer(60);
         let memory = long.as_ptr();
-        let rest = spare.rest(long, 1);
+        let (rest, capacity) = spare.rest(long, 1);
+        assert_eq!(capacity, 100);
         assert_eq!(
             (rest.as_ptr(), &rest[..]),
             (memory.wrapping_add(1), &buffer(60)[1..]),
             "it is not copied"
         );
         assert_eq!(spare.buffers.len(), 0);
-        assert_eq!(spare.rest(buffer(60), 10), &buffer(60)[10..]);
+        assert_eq!(spare.rest(buffer(60), 10), (buffer(60)[10..].to_vec().into(), 50));
         assert_eq!(spare.buffers.len(), 1, "the buffer is there for others");
         let large = vec![0; Spare::BUFFER_LIMIT + 1];
         let memory = large.as_ptr();
-        let rest = spare.rest(large, Spare::BUFFER_LIMIT);
+        let (rest, _) = spare.rest(large, Spare::BUFFER_LIMIT);
         assert_eq!(
             rest.as_ptr(),
             memory.wrapping_add(Spare::BUFFER_LIMIT),
@@ -404,7 +539,7 @@ mod tests {
     #[test]
     fn a_discarded_hole_sends_nothing_and_is_filled_once() {
         let mut output = Output::default();
-        let hole = output.leave_hole(true, find(b"set").unwrap());
+        let hole = output.leave_hole(true, find(b"set").unwrap(), 0);
         output.tail().simple("b");
         assert_eq!(output.fill(hole, b"+a\r\n".to_vec()).map(|command| command.name), Some("set"));
         assert!(output.fill(hole, b"+again\r\n".to_vec()).is_none());

@@ -2,7 +2,10 @@
 
 use ringfort_protocol::{Args, OwnedArgs};
 
-use crate::commands::{Command, CommandError, access, parse, transactions::request::Call};
+use crate::{
+    commands::{Command, CommandError, access, parse, transactions::request::Call},
+    store::allocated,
+};
 
 /// Commands that one transaction may have.
 const QUEUED_LIMIT: usize = 100_000;
@@ -26,6 +29,8 @@ pub(super) struct Queue {
     args: OwnedArgs,
     /// Bytes of the arguments that lie by themselves.
     long: usize,
+    /// The memory that the allocator takes for them.
+    long_allocated: usize,
     /// A command was refused, so EXEC will run none.
     is_broken: bool,
     /// The database that SELECT has chosen for the next commands.
@@ -45,7 +50,7 @@ impl Queue {
     pub(super) fn new(db: u8) -> Self {
         let (commands, args, bytes) = ROOM;
         let (commands, args) = (Vec::with_capacity(commands), OwnedArgs::with_capacity(args, bytes));
-        Self { commands, args, long: 0, is_broken: false, db }
+        Self { commands, args, long: 0, long_allocated: 0, is_broken: false, db }
     }
 
     pub(super) fn is_broken(&self) -> bool {
@@ -67,6 +72,7 @@ impl Queue {
         {
             return Err(TOO_LONG);
         }
+        self.long_allocated += long.as_ref().map_or(0, |long| allocated(long.capacity()));
         let first = self.args.as_args().len();
         if long.is_none() {
             args.iter().for_each(|arg| self.args.push(arg));
@@ -96,6 +102,11 @@ impl Queue {
                 queued.long = Some(Box::new(std::iter::once(&*error.text()).collect()));
             }
         }
+    }
+
+    /// Bytes of memory that the queue holds.
+    pub(super) fn allocated(&self) -> usize {
+        self.commands.capacity() * size_of::<Queued>() + self.args.capacity() + self.long_allocated
     }
 
     pub(super) fn len(&self) -> usize {

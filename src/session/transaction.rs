@@ -13,7 +13,7 @@ use super::{
     queue::{QUEUED_BYTES_LIMIT, Queue},
 };
 use crate::{
-    clients::PortKind,
+    clients::{PortKind, buffers::Usage},
     commands::{
         Command, CommandError, Flags, Reply, Run, Spread, access,
         error::is_error,
@@ -29,6 +29,9 @@ use crate::{
 
 /// Keys that one connection may watch.
 const WATCHED_LIMIT: usize = 100_000;
+
+/// Approximate bytes that a watched key takes beside its name.
+const WATCH_BYTES: usize = 96;
 
 const NOT_HERE: CommandError = CommandError::other("ERR Command not allowed inside a transaction");
 
@@ -55,6 +58,26 @@ enum Awaited {
     Marks(Vec<Vec<u8>>, u8),
     /// The replies of those commands of a transaction that are on data.
     Replies(Queue),
+}
+
+impl Transactions {
+    /// Whether the connection has neither a transaction nor watched keys.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Adds the memory of the queued commands and of the watched keys to `usage`.
+    pub(super) fn measure(&self, usage: &mut Usage) {
+        let Some(state) = &self.0 else { return };
+        let running = match &state.awaited {
+            Some(Awaited::Replies(queue)) => Some(queue),
+            _ => None,
+        };
+        let queues: usize = state.queue.iter().chain(running).map(Queue::allocated).sum();
+        usage.queued = state.queue.as_ref().map(Queue::len);
+        usage.transaction = queues + state.watched_bytes + state.watched.len() * WATCH_BYTES;
+        usage.allocated += usage.transaction;
+    }
 }
 
 impl Session {
@@ -287,7 +310,7 @@ impl Session {
                 Executed::NotServing | Executed::Waits => place = Place::Wait,
             }
         }
-        let hole = self.output.leave_hole(discard, command);
+        let hole = self.output.leave_hole(discard, command, args.capacity());
         self.blocked_on = Some(hole);
         self.transactions.0.get_or_insert_default().awaited = Some(awaited);
         router.submit(Asker::Client { conn: self.key, hole }, request, &keys, place);

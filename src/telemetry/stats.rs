@@ -57,6 +57,10 @@ stats! {
     connections;
     /// Connections that were refused.
     connections_refused;
+    /// Clients that were closed because the buffers of all clients exceeded their budget.
+    evicted_clients;
+    /// Clients that were closed because their output exceeded its limit.
+    output_limit_disconnections;
     /// Bytes that clients sent.
     bytes_in;
     /// Bytes that were sent to clients.

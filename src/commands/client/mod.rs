@@ -190,14 +190,13 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
     let user = node.users.get(client.user());
     let user = user.as_ref().map_or(Cow::Borrowed("(deleted)"), |user| String::from_utf8_lossy(&user.name));
     let seconds = |since: u64| now.saturating_sub(since) / 1_000_000_000;
-    let input = client.input.load(Ordering::Relaxed);
-    let output = client.output.load(Ordering::Relaxed);
+    let buffers = &client.buffers;
     let capa = if client.takes_redirects.load(Ordering::Relaxed) { "r" } else { "" };
     format!(
         "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags} capa={capa} db={db} \
-         sub={sub} psub={psub} ssub={ssub} multi=-1 qbuf={input} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 \
-         omem={output} tot-mem={total} events=r cmd={command} user={user} redir=-1 resp={resp} lib-name={lib_name} \
-         lib-ver={lib_ver}\n",
+         sub={sub} psub={psub} ssub={ssub} multi={queued} qbuf={input} qbuf-free={input_free} argv-mem={requests} \
+         multi-mem={transaction} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={total} events=r cmd={command} \
+         user={user} redir=-1 resp={resp} lib-name={lib_name} lib-ver={lib_ver}\n",
         id = client.id,
         peer = client.peer,
         local = client.local,
@@ -207,7 +206,13 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
         idle = seconds(client.active.load(Ordering::Relaxed)),
         flags = flags(client),
         db = client.db.load(Ordering::Relaxed),
-        total = input + output,
+        queued = buffers.queued(),
+        input = buffers.input(),
+        input_free = buffers.input_free(),
+        requests = buffers.requests(),
+        transaction = buffers.transaction(),
+        output = buffers.unread(),
+        total = buffers.total(),
         command = if texts.command.is_empty() { "NULL" } else { texts.command },
         resp = client.resp.load(Ordering::Relaxed),
         lib_name = texts.lib_name,

@@ -311,8 +311,8 @@ fn filled(nodes: usize, keys: usize) -> (Cluster, Vec<String>) {
     let mut names: Vec<String> = (0..keys).map(|i| format!("key:{i}")).collect();
     for name in &names {
         cluster.feed(0, &format!("append {name} v"));
+        cluster.settle();
     }
-    cluster.settle();
     cluster.replies(0);
     names.sort();
     (cluster, names)

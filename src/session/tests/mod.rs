@@ -203,7 +203,7 @@ fn commands_stand_out_by_their_bytes_and_by_those_of_their_replies() {
     assert_eq!(entries(Kind::LargeReply), [(2 * (20_000 + 10) + 4, "MGET".to_owned())]);
     assert!(entries(Kind::Slow).is_empty());
     // The length of a reply from elsewhere is checked when it is there.
-    let hole = bench.session.output.leave_hole(false, commands::find(b"keys").unwrap());
+    let hole = bench.session.output.leave_hole(false, commands::find(b"keys").unwrap(), 0);
     let asked = Some(vec![b"KEYS".to_vec()]);
     let completion = Completion {
         conn: 1,
@@ -449,7 +449,7 @@ fn commands_are_counted_with_what_came_of_them() {
         [("-ERR no\r\n", (1, 0, 1)), ("-OOM no\r\n", (1, 1, 1)), ("$1\r\nv\r\n", (2, 1, 1))]
     {
         let command = commands::find(b"set").unwrap();
-        let hole = bench.session.output.leave_hole(false, command);
+        let hole = bench.session.output.leave_hole(false, command, 0);
         bench.router.tally.call(command.number, 0);
         let reply = reply.as_bytes().to_vec();
         let completion =

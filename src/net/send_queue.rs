@@ -1,0 +1,272 @@
+//! The bytes that wait for a client's socket, and the backpressure that follows from them.
+//!
+//! A connection runs no commands while its queue is [full](SendQueue::is_full), so a client that reads needs only a small
+//! buffer. But many clients write a whole pipeline before they read, and would wait for the node forever. So the limit of
+//! the queue doubles with each [tick](SendQueue::tick) in which the client has read nothing, until the client reads or
+//! exceeds its [budget](super::budget).
+
+use std::{
+    collections::VecDeque,
+    io::{self, IoSlice},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use crate::{
+    clients::{buffers::Usage, loans::Loans, mailbox::Bound},
+    commands::Reply,
+    session::Spare,
+    store::allocated,
+};
+
+/// Unsent bytes at which a client that reads has to wait with its next commands.
+const UNSENT_LIMIT: usize = 1 << 20;
+
+/// Pieces that are sent at once, at most.
+const PIECES_AT_ONCE: usize = 64;
+
+/// A client that has read nothing for this many ticks counts as stalled.
+const STALLED_AFTER: u32 = 5;
+
+/// The queue of one connection. It holds no memory while it is empty.
+#[derive(Debug, Default)]
+pub(super) struct SendQueue(Option<Box<Queue>>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    pieces: VecDeque<Piece>,
+    /// Bytes of the first piece that were sent.
+    sent: usize,
+    /// Bytes that are still to be sent.
+    len: usize,
+    /// The memory of the pieces that are [`Memory::Own`].
+    own: usize,
+    /// The length of the other pieces.
+    shared: usize,
+    /// Pieces that were added since the last tick.
+    added: usize,
+    /// Whether the socket has taken bytes since the last tick.
+    has_sent: bool,
+    /// Ticks since the socket last took bytes.
+    silent_ticks: u32,
+    /// Since when the output has been above the soft limit, by `Clock::boot`.
+    above_soft_since: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Piece {
+    bytes: Bytes,
+    memory: Memory,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Memory {
+    /// Dropping the piece frees a buffer of this capacity.
+    Own(usize),
+    /// The store or other clients hold the value too.
+    Shared,
+}
+
+impl SendQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether the connection must wait before it runs more commands.
+    pub(super) fn is_full(&self) -> bool {
+        self.0.as_ref().is_some_and(|queue| {
+            queue.len >= UNSENT_LIMIT.saturating_mul(2_usize.saturating_pow(queue.silent_ticks))
+        })
+    }
+
+    /// Whether the client has stopped reading.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.0.as_ref().is_some_and(|queue| queue.silent_ticks >= STALLED_AFTER)
+    }
+
+    /// Adds the memory of the queue to `usage`.
+    pub(super) fn measure(&self, usage: &mut Usage) {
+        let Some(queue) = &self.0 else { return };
+        usage.output += queue.len;
+        usage.allocated += queue.own + queue.pieces.capacity() * size_of::<Piece>();
+        usage.shared += queue.shared;
+    }
+
+    /// Appends the bytes of a buffer from `from` on.
+    pub(super) fn push_rest(&mut self, buffer: Vec<u8>, from: usize, spare: &mut Spare) {
+        let (bytes, capacity) = spare.rest(buffer, from);
+        self.push(bytes, Memory::Own(capacity));
+    }
+
+    /// Appends a reply: its bytes, with its large values between them.
+    pub(super) fn push_reply(&mut self, reply: Reply, spare: &mut Spare) {
+        let (mut bytes, capacity) = spare.rest(reply.bytes, 0);
+        let mut done = 0;
+        for (at, value) in reply.shared {
+            let head = bytes.split_to(at - done);
+            done = at;
+            // The buffer is freed with its last part.
+            self.push(head, Memory::Own(if bytes.is_empty() { capacity } else { 0 }));
+            let memory = if value.is_unique() { Memory::Own(value.len()) } else { Memory::Shared };
+            self.push(value, memory);
+        }
+        self.push(bytes, Memory::Own(capacity));
+    }
+
+    fn push(&mut self, bytes: Bytes, memory: Memory) {
+        if bytes.is_empty() {
+            return;
+        }
+        let queue = self.0.get_or_insert_default();
+        queue.len += bytes.len();
+        queue.added += 1;
+        match memory {
+            Memory::Own(capacity) => queue.own += allocated(capacity),
+            Memory::Shared => queue.shared += bytes.len(),
+        }
+        queue.pieces.push_back(Piece { bytes, memory });
+    }
+
+    /// Passes pieces to `write` until there are none or the socket takes no more, and adds the bytes to `bytes_out`. If
+    /// the socket fails, the queue is emptied.
+    pub(super) fn send(
+        &mut self,
+        bytes_out: &mut u64,
+        write: impl Fn(&[IoSlice<'_>]) -> io::Result<usize>,
+    ) -> io::Result<()> {
+        while let Some(queue) = &mut self.0 {
+            let mut slices = [IoSlice::new(&[]); PIECES_AT_ONCE];
+            let mut skip = queue.sent;
+            for (slice, piece) in slices.iter_mut().zip(&queue.pieces) {
+                *slice = IoSlice::new(&piece.bytes[std::mem::take(&mut skip)..]);
+            }
+            match write(&slices[..queue.pieces.len().min(PIECES_AT_ONCE)]) {
+                Ok(sent @ 1..) => {
+                    *bytes_out += sent as u64;
+                    queue.advance(sent);
+                    self.0.take_if(|queue| queue.pieces.is_empty());
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                failed => {
+                    self.0 = None;
+                    return failed.and(Err(io::ErrorKind::WriteZero.into()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes whether the client has read since the last call, and turns the shared values that still wait into loans.
+    pub(super) fn tick(&mut self, loans: &Arc<Loans>) {
+        let Some(queue) = &mut self.0 else { return };
+        if !std::mem::take(&mut queue.has_sent) {
+            queue.silent_ticks = queue.silent_ticks.saturating_add(1);
+        }
+        let added = queue.pieces.iter_mut().rev().take(std::mem::take(&mut queue.added));
+        for piece in added.filter(|piece| piece.memory == Memory::Shared) {
+            piece.bytes = loans.lend(std::mem::take(&mut piece.bytes));
+        }
+    }
+
+    /// Notes that the client has `unread` bytes of output. Returns whether that has been above the soft limit for longer
+    /// than allowed. `now` is `Clock::boot`.
+    pub(super) fn exceeds_soft_limit(&mut self, unread: usize, bound: Bound, now: u64) -> bool {
+        let Some(queue) = &mut self.0 else { return false };
+        let is_above = bound.soft > 0 && unread > bound.soft;
+        queue.above_soft_since = is_above.then(|| queue.above_soft_since.unwrap_or(now));
+        queue.above_soft_since.is_some_and(|since| now.saturating_sub(since) > bound.patience)
+    }
+}
+
+impl Queue {
+    fn advance(&mut self, bytes: usize) {
+        (self.has_sent, self.silent_ticks) = (true, 0);
+        self.len -= bytes;
+        self.sent += bytes;
+        while let Some(piece) = self.pieces.pop_front_if(|piece| piece.bytes.len() <= self.sent) {
+            self.sent -= piece.bytes.len();
+            match piece.memory {
+                Memory::Own(capacity) => self.own -= allocated(capacity),
+                Memory::Shared => self.shared -= piece.bytes.len(),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use super::*;
+
+    /// Sends at most `room` bytes, and returns them.
+    fn read(queue: &mut SendQueue, room: usize) -> Vec<u8> {
+        let (got, room) = (RefCell::new(Vec::new()), Cell::new(room));
+        let write = |slices: &[IoSlice<'_>]| match slices[0].len().min(room.get()) {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            taken => {
+                room.set(room.get() - taken);
+                got.borrow_mut().extend_from_slice(&slices[0][..taken]);
+                Ok(taken)
+            }
+        };
+        queue.send(&mut 0, write).unwrap();
+        got.into_inner()
+    }
+
+    fn usage(queue: &SendQueue) -> Usage {
+        let mut usage = Usage::default();
+        queue.measure(&mut usage);
+        usage
+    }
+
+    #[test]
+    fn the_limit_doubles_while_the_client_reads_nothing() {
+        let (mut queue, loans) = (SendQueue::default(), Arc::default());
+        queue.push_rest(vec![0; 3 * UNSENT_LIMIT], 0, &mut Spare::default());
+        let tick = |queue: &mut SendQueue| {
+            queue.tick(&loans);
+            queue.is_full()
+        };
+        assert_eq!([queue.is_full(), tick(&mut queue), tick(&mut queue)], [true, true, false]);
+        assert!(!queue.is_stalled() && (0..100).all(|_| !tick(&mut queue)) && queue.is_stalled());
+        for _ in 0..10 {
+            read(&mut queue, 1);
+            assert!(tick(&mut queue) && !queue.is_stalled());
+        }
+    }
+
+    #[test]
+    fn a_value_of_the_store_is_output_but_no_allocation() {
+        let (mut queue, loans) = (SendQueue::default(), Arc::<Loans>::default());
+        let stored = Bytes::from(vec![b's'; 100_000]);
+        let reply = || {
+            let mut reply = Reply::default();
+            reply.bulk_shared(&stored);
+            reply.extend(vec![b'f'; 50_000]);
+            reply
+        };
+        let expected = reply().into_bytes();
+        queue.push_reply(reply(), &mut Spare::default());
+        let Usage { output, shared, allocated, .. } = usage(&queue);
+        assert_eq!((output, shared), (expected.len(), 100_000));
+        assert!((50_000..60_000).contains(&allocated), "{allocated}");
+        let head = read(&mut queue, 1_000);
+        queue.tick(&loans);
+        drop(stored);
+        loans.find_orphans();
+        assert_eq!(loans.orphaned(), super::allocated(100_000));
+        assert!([head, read(&mut queue, usize::MAX)].concat() == expected);
+        assert_eq!((usage(&queue), loans.orphaned(), queue.is_empty()), (Usage::default(), 0, true));
+    }
+
+    #[test]
+    fn the_time_above_the_soft_limit_restarts_below_it() {
+        let (mut queue, bound) = (SendQueue::default(), Bound { hard: 0, soft: 10, patience: 5 });
+        queue.push_rest(vec![0], 0, &mut Spare::default());
+        let checks = [(11, 0), (11, 5), (10, 6), (11, 7), (11, 12), (11, 13)];
+        let exceeded = checks.map(|(unread, now)| queue.exceeds_soft_limit(unread, bound, now));
+        assert_eq!(exceeded, [false, false, false, false, false, true]);
+    }
+}
