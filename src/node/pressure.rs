@@ -44,9 +44,12 @@ pub const OFFER_NS: u64 = 25_000_000;
 /// A primary that evicts nothing of its assignment for this many nanoseconds loses it.
 const STALL_NS: u64 = 250_000_000;
 
-/// How long the node waits for an offer while its replicas hold keys that may be evicted, in nanoseconds: longer than a
-/// failover or a reconnect takes.
-const OFFER_WAIT_NS: u64 = 2_000_000_000;
+/// How long a node that is over its limit without any offer waits for relief, in nanoseconds: longer than a failover or
+/// a reconnect takes.
+const RELIEF_WAIT_NS: u64 = 2_000_000_000;
+
+/// A limit of this many bytes is more than a node without keys needs.
+const USUAL_LIMIT: u64 = 4 << 20;
 
 /// Names a primary that is connected to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +186,9 @@ impl State {
             return false;
         }
         let since = *self.unrelieved_since.get_or_insert(now);
-        !store.has_evictable_copies(volatile) || now.saturating_sub(since) >= OFFER_WAIT_NS
+        // A node without any key is over a usual limit only for a moment, by the buffers of large values.
+        let is_passing = !volatile && gauge.limit >= USUAL_LIMIT;
+        !(is_passing || store.has_evictable_copies(volatile)) || now.saturating_sub(since) >= RELIEF_WAIT_NS
     }
 }
 
@@ -424,6 +429,13 @@ mod tests {
         let usage = Usage { growth: 5 << 20, evicted: 0, offer: offer(99, 900.0) };
         bench.pressure.report(bench.primaries[0], usage, 0);
         assert_eq!(bench.budget(0, Policy::AllKeysLru, LIMIT + (5 << 20), 0).unwrap().quota, quota);
+    }
+
+    #[test]
+    fn a_node_without_any_offer_waits_a_while_for_relief() {
+        let bench = Bench::new(&[]);
+        let is_full = |now| bench.pressure.is_full(&bench.store, Policy::AllKeysLru, &gauge(2 * LIMIT), now);
+        assert_eq!([0, RELIEF_WAIT_NS - 1, RELIEF_WAIT_NS].map(is_full), [false, false, true]);
     }
 
     #[test]
