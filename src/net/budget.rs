@@ -19,6 +19,7 @@ use crate::{
         Closed,
         buffers::{Charge, Peaks, Usage},
     },
+    node::allocator,
     routing::{ConnKey, Router},
     runtime::ticks,
 };
@@ -32,12 +33,19 @@ const TICK: Duration = Duration::from_millis(100);
 /// Clients that a tick checks before other tasks have their turn.
 const AT_ONCE: usize = 64;
 
+/// While the buffers of the node take more bytes than this, a loop trims the allocator each time its own have grown by
+/// [`TRIM_STEP`]. A growing buffer leaves its old pages behind, faster than any other thread could return them.
+const TRIM_FROM: u64 = 16 << 20;
+const TRIM_STEP: usize = 4 << 20;
+
 /// The buffer accounts of one event loop.
 #[derive(Default)]
 pub(super) struct Accounts {
     unpublished: Cell<Charge>,
     /// The value of `maxmemory-clients`, and the budget that was last computed for it. Each tick computes it again.
     budget: Cell<Option<(Option<u64>, usize)>>,
+    /// Bytes by which buffers have grown since the allocator was last trimmed.
+    grown: Cell<usize>,
     /// The largest buffers since the last tick.
     peaks: Cell<Peaks>,
     /// What the loop has charged for its router and its spare buffers.
@@ -124,7 +132,15 @@ impl EventLoop {
     }
 
     fn publish_charges(&self) {
-        self.node.clients.ledger.add(self.accounts.unpublished.take());
+        let (change, grown) = (self.accounts.unpublished.take(), &self.accounts.grown);
+        self.node.clients.ledger.add(change);
+        grown.set(grown.get() + (change.allocated + change.common).max(0).unsigned_abs());
+        if grown.get() >= TRIM_STEP {
+            grown.set(0);
+            if self.node.clients.buffered() > TRIM_FROM {
+                allocator::trim();
+            }
+        }
     }
 
     fn enforce_budget(&self, router: &Router) {

@@ -11,7 +11,7 @@
 
 use std::{
     sync::{
-        Once,
+        Mutex, Once,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -22,7 +22,7 @@ use tikv_jemalloc_ctl::{Access, AsName, background_thread, epoch, stats, thread}
 
 use crate::{
     env::memory::{self, Resident},
-    runtime::tasks,
+    runtime::{lock::lock, tasks},
 };
 
 /// The allocator's statistic for the bytes in the caches of all threads. Arena number 4096 stands for all arenas.
@@ -167,7 +167,7 @@ pub(super) fn measure() -> Option<(Allocator, u64)> {
     Some((allocator, caches as u64))
 }
 
-/// The thread `pages`. Returning pages takes up to milliseconds, so no event loop does it. It ends at once on a system
+/// The thread `pages`. Returning pages takes up to milliseconds, which event loops are spared as a rule. It ends at once on a system
 /// that does not report resident memory.
 fn control_pages() -> std::io::Result<()> {
     let Some(gauge) = Resident::open() else { return Ok(()) };
@@ -182,12 +182,27 @@ fn control_pages() -> std::io::Result<()> {
             if wanted != are_huge && disable_transparent_huge_pages(!wanted).is_ok() {
                 are_huge = wanted;
             }
-            if must_purge(allocator.active, unused(), bound) {
-                keep_pages_for(0);
-                keep_pages_for(KEEP_PAGES_MS);
-            }
+            purge_if_due(&allocator);
         }
         std::thread::sleep(if has_moved || resident > bound / 2 { SHORT_PAUSE } else { LONG_PAUSE });
+    }
+}
+
+/// Returns the unused pages at once if they take the node past its limit. For a thread that allocates so fast that the
+/// thread `pages` may come too late.
+pub fn trim() {
+    if let Some((allocator, _)) = measure() {
+        purge_if_due(&allocator);
+    }
+}
+
+fn purge_if_due(allocator: &Allocator) {
+    /// Two threads must not interleave their changes of the delay.
+    static PURGING: Mutex<()> = Mutex::new(());
+    if must_purge(allocator.active, unused(), BOUND.load(Relaxed)) {
+        let _one_at_a_time = lock(&PURGING);
+        keep_pages_for(0);
+        keep_pages_for(KEEP_PAGES_MS);
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     node::{
         allocator::{Allocator, held_by_thread, is_jemalloc, measure, return_pages_soon},
         allowance::Allowance,
-        overhead::{Measurement, Overhead},
+        overhead::{Measurement, Overhead, beside_buffers},
         pressure::Pressure,
     },
     runtime::lock::lock,
@@ -178,7 +178,8 @@ impl Memory {
             now.unwrap_or((Allocator { allocated: account, active: account, resident: account }, 0));
         let overhead = allocator.allocated.saturating_sub(self.startup() + caches + buffered + account);
         let measurement = Measurement { overhead, entries: store.used() as u64 };
-        let beyond = lock(&self.overhead).lasting(measurement);
+        let lasting = lock(&self.overhead).lasting(measurement);
+        let beyond = beside_buffers(self.beyond.load(Relaxed), lasting, buffered);
         self.beyond.store(beyond, Relaxed);
         self.allocated.store(allocator.allocated, Relaxed);
         self.active.store(allocator.active, Relaxed);

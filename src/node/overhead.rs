@@ -11,6 +11,12 @@ const WINDOW: usize = 20;
 /// New entries explain an overhead of one part in this many of their bytes.
 const EXPLAINED_SHARE: u64 = 8;
 
+/// The account of client buffers may be too low by one part in this many of its bytes.
+const BUFFERS_ERROR_SHARE: u64 = 4;
+
+/// Client buffers of fewer bytes than this are taken to be counted exactly.
+const FEW_BUFFERS: u64 = 4 << 20;
+
 /// One measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Measurement {
@@ -44,6 +50,13 @@ impl Overhead {
     }
 }
 
+/// The overhead that counts, if `counted` did so far and `lasting` is measured beside `buffered` bytes of client buffers. A
+/// rise that an error in their account could explain does not count.
+pub(super) fn beside_buffers(counted: u64, lasting: u64, buffered: u64) -> u64 {
+    let error = buffered.saturating_sub(FEW_BUFFERS) / BUFFERS_ERROR_SHARE;
+    lasting.saturating_sub(error).max(counted.min(lasting))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,6 +80,13 @@ mod tests {
     fn new_entries_explain_some_overhead() {
         assert_eq!(after(&[(100, WINDOW)], 500, 8_000), 500);
         assert_eq!(after(&[(100, WINDOW)], 9_000, 8_000), 1_100);
+    }
+
+    #[test]
+    fn a_rise_beside_large_client_buffers_counts_only_beyond_their_error() {
+        let counts =
+            |lasting: u64, buffered: u64| beside_buffers(2 << 20, lasting << 20, buffered << 20) >> 20;
+        assert_eq!([counts(22, 0), counts(22, 104), counts(40, 104), counts(1, 104)], [22, 2, 15, 1]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ from nodes import CLUSTER_DOOR, Cluster, Connection, ErrorReply, Node
 
 MIB = 1 << 20
 # A machine that is busy with other tests shall not cause a failover.
-LEASE_MS = "2000"
+LEASE_MS = "1000"
 # Bytes of values in one pipeline.
 PIPELINE_BYTES = MIB // 2
 

@@ -1,5 +1,6 @@
 """A node and the memory of its machine: it is not killed without `maxmemory`, and resident memory follows the data."""
 
+import concurrent.futures
 import contextlib
 import itertools
 import os
@@ -8,6 +9,7 @@ import subprocess
 
 import pytest
 
+from caches import Shape, add, cache, fill, info
 from groups import EmulatedGroup, RealGroup, memory
 from nodes import ROOT, Cluster, ErrorReply
 
@@ -144,6 +146,45 @@ def test_resident_memory_follows_the_limit_while_value_sizes_change():
             write(node, 100 * MIB, size)
         peak = memory(process, "VmHWM") - memory(process, "RssFile") - empty
         assert 90 * MIB < peak <= 115 * MIB, f"{peak / MIB:.1f} MiB"
+
+
+def test_resident_memory_follows_the_limit_through_a_join_a_drain_and_a_failure():
+    with cache([Shape(100)] * 3) as cluster:
+        first, drained, killed = cluster.nodes
+        empty = memory(first.process.pid, "RssAnon")
+
+        def peak(node):
+            return memory(node.process.pid, "VmHWM") - memory(node.process.pid, "RssFile") - empty
+
+        assert write(first, 160 * MIB, 20_000) == []
+        add(cluster, Shape(100))
+        assert write(first, 160 * MIB, 200_000) == []
+        cluster.until_settled(4)
+        cluster.operate(first, "drain", drained.name)
+        assert write(first, 160 * MIB, 20_000) == []
+        peaks = [peak(killed)]
+        killed.kill()
+        cluster.until_dead(killed, first)
+        cluster.operate(first, "remove", killed.name)
+        cluster.until("all shards are repaired", lambda: not first.status()["moves_left"])
+        peaks += map(peak, cluster.running())
+        assert 90 * MIB < max(peaks) <= 115 * MIB, [f"{peak / MIB:.1f}" for peak in peaks]
+
+
+def test_clients_that_never_read_are_closed_before_the_group_is_full(group):
+    def only_write(client):
+        with client, pytest.raises(OSError):
+            for _ in range(3_000):
+                client.send(*[("GET", number) for number in range(1_000)])
+
+    with started(1, group.prefix, ["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]) as cluster:
+        (node,) = cluster.nodes
+        assert fill(node, "", 5_000, 10_000) == []
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            list(pool.map(only_write, [node.connect(timeout=60) for _ in range(4)]))
+        assert not group.was_exceeded()
+        stats = info(node, "stats")
+        assert (stats["evicted_clients"], stats["evicted_keys"]) == (4, 0)
 
 
 @pytest.mark.parametrize(("processor", "page"), [("aarch64", "16"), ("x86_64", "")])

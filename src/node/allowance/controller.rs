@@ -156,7 +156,7 @@ impl Controller {
         let room = &self.room;
         let data = if maxmemory > 0 { maxmemory.min(room.target()) } else { self.limit };
         // A buffer that grows is copied, and so takes more than its size for a moment.
-        let spare = room.reachable().saturating_sub(data.max(room.used) + room.reserve() / 2) / 4 * 3;
+        let spare = room.reachable().saturating_sub(data.max(room.used) + room.reserve() / 2) / 3 * 2;
         // Other nodes in the pool see the same free memory.
         spare.min(room.buffered + room.headroom() / 2).max(room.floor())
     }
@@ -316,7 +316,7 @@ mod tests {
             let budget = |buffered| Controller::new(group.room(0, buffered)).for_clients(maxmemory * MIB);
             (0..20).fold(0, |buffered, _| budget(buffered)) / MIB
         };
-        assert!((110..256 - 64 - 32).contains(&reached(256, 64)));
+        assert!((100..256 - 64 - 32).contains(&reached(256, 64)));
         assert!((16..256 - 192 - 16).contains(&reached(256, 192)));
         assert!(reached(16_384, 64) > 10_000 && reached(16_384, 0) > 5_000);
         assert!(reached(16_384, 99_999) > 1_000, "a limit that cannot be reached does not starve clients");
