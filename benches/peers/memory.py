@@ -80,15 +80,20 @@ def peak(server: Server, share: int) -> float:
 
 def idle_client(server: Server) -> float:
     """Bytes that a client takes which has written many keys and sends nothing more."""
+
+    def with_clients() -> int:
+        # Ringfort's used_memory leaves clients out.
+        return int(info(server.nodes[0], "memory")["allocator_allocated"]) if server.name == OURS else used(server)
+
     commands = same_size(LEAST, has_deadline=False)
     write(server, WRITTEN, commands)
     time.sleep(IDLE_SECONDS)
-    before = used(server)
+    before = with_clients()
     with contextlib.ExitStack() as stack:
         for _ in range(CLIENTS):
             write_by(stack.enter_context(server.nodes[0].connect(timeout=60)), server, WRITTEN, commands)
         time.sleep(IDLE_SECONDS)
-        return (used(server) - before) / CLIENTS
+        return (with_clients() - before) / CLIENTS
 
 
 def churn(server: Server, keys: int, seed: int, table: Table) -> None:

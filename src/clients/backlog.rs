@@ -48,7 +48,17 @@ impl Backlog {
         let newest = &bytes[bytes.len().saturating_sub(limit)..];
         let surplus = (inside.bytes.len() + newest.len()).saturating_sub(limit);
         inside.bytes.drain(..surplus);
+        let (len, capacity) = (inside.bytes.len(), inside.bytes.capacity());
+        if len + newest.len() > capacity {
+            // It doubles, but not beyond its limit: a ring touches all of its memory.
+            inside.bytes.reserve_exact((capacity * 2).clamp(len + newest.len(), limit) - len);
+        }
         inside.bytes.extend(newest);
+    }
+
+    /// Bytes of memory that it takes.
+    pub fn allocated(&self) -> usize {
+        lock(&self.inside).bytes.capacity()
     }
 
     /// Length of the whole stream.

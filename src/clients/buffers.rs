@@ -235,6 +235,11 @@ pub struct Summary {
 }
 
 impl Clients {
+    /// Approximate bytes that all connections take beside their buffers.
+    pub fn connection_bytes(&self) -> u64 {
+        (self.len() * CONNECTION_BYTES) as u64
+    }
+
     /// Bytes that are allocated for the buffers of clients on this node. They do not count for `maxmemory`.
     pub fn buffered(&self) -> u64 {
         (self.ledger.allocated.load(Relaxed).max(0).unsigned_abs() + self.ledger.common()) as u64

@@ -1,6 +1,8 @@
 //! The reply of a command while it is being written: bytes in the version of RESP that the client speaks, and large
 //! values by reference.
 
+use std::num::NonZeroUsize;
+
 use bytes::Bytes;
 use ringfort_protocol::{Resp, reply};
 
@@ -19,6 +21,8 @@ pub struct Reply {
     pub shared: Vec<(usize, Bytes)>,
     /// The version that the client speaks.
     pub resp: Resp,
+    /// The length of `bytes` beyond which strings are left out: see [`Reply::begin_bounded`].
+    pub(crate) bound: Option<NonZeroUsize>,
 }
 
 /// How many bytes a reply may still grow, for commands that return a value as often as the client asks. In all, such a
@@ -52,6 +56,11 @@ pub const FLAT_LIMIT: usize = 1 << 30;
 /// The error that takes the place of a reply longer than [`FLAT_LIMIT`].
 pub const TOO_LONG: &[u8] = b"-ERR the reply is too long to be put together; ask for less at a time\r\n";
 
+/// The error that takes the place of a reply for which the system has no memory.
+pub const NO_ROOM: CommandError = CommandError::other(
+    "ERR the reply is larger than the memory that this node can spare; ask for less at a time",
+);
+
 /// A point to which a reply can be taken back.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark(usize, usize);
@@ -71,6 +80,29 @@ impl Reply {
     pub fn rewind(&mut self, mark: Mark) {
         self.bytes.truncate(mark.0);
         self.shared.truncate(mark.1);
+    }
+
+    /// Begins the reply of a read that may take `most` bytes, without its large values.
+    #[inline]
+    pub fn begin_bounded(&mut self, most: usize) -> Mark {
+        self.bound = NonZeroUsize::new(self.bytes.len().saturating_add(most));
+        self.mark()
+    }
+
+    /// Ends such a reply. If it has passed its bound, it becomes [`NO_ROOM`].
+    #[inline]
+    pub fn end_bounded(&mut self, mark: Mark) {
+        if self.is_beyond_bound() {
+            self.rewind(mark);
+            self.bytes.shrink_to_fit();
+            self.error(&NO_ROOM);
+        }
+        self.bound = None;
+    }
+
+    #[inline]
+    fn is_beyond_bound(&self) -> bool {
+        self.bound.is_some_and(|bound| self.bytes.len() > bound.get())
     }
 
     /// Bytes that were written since `mark`, large values included.
@@ -167,7 +199,9 @@ impl Reply {
 
     /// A string.
     pub fn bulk(&mut self, bytes: &[u8]) {
-        reply::bulk(&mut self.bytes, bytes);
+        if !self.is_beyond_bound() {
+            reply::bulk(&mut self.bytes, bytes);
+        }
     }
 
     /// An integer as a string.

@@ -165,7 +165,7 @@ impl EventLoop {
 
     /// Does the periodic work for the buffers of this loop. The first loop also measures what all loops share.
     pub(super) async fn watch_buffers(self: Rc<Self>, is_first: bool) {
-        let unheard = Cell::new(0);
+        let of_pubsub = Cell::new(0);
         loop {
             ticks::tick(TICK).await;
             self.with_router(|router| {
@@ -176,7 +176,8 @@ impl EventLoop {
             let (router, ledger) = (self.router.borrow(), &self.node.clients.ledger);
             if is_first {
                 ledger.loans.find_orphans();
-                self.account_common(&unheard, self.node.pubsub.unheard_bytes());
+                let (pubsub, spare) = (&self.node.pubsub, self.node.memory.allowance().for_one_buffer());
+                self.account_common(&of_pubsub, pubsub.unheard_bytes() + pubsub.bound_reads(spare));
             }
             self.account_router(&router, self.spare.borrow().bytes());
             self.publish_charges();

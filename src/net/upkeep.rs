@@ -115,9 +115,10 @@ impl EventLoop {
             let settings = self.node.config.load();
             self.node.store.set_log_budget(self.node.memory.room_for_logs(&self.node.store, &settings));
             self.node.store.trim_logs();
-            self.node.memory.record(&self.node.store, self.node.clients.buffered());
+            let for_clients = self.node.memory_for_clients();
+            self.node.memory.record(&self.node.store, for_clients);
             let used = self.node.memory.used(&self.node.store);
-            self.node.memory.allowance().refresh(used, self.node.clients.buffered(), settings.maxmemory);
+            self.node.memory.allowance().refresh(used, for_clients, settings.maxmemory);
             let limit = self.node.memory.limit(&settings);
             self.node.store.admission.note(self.node.clock.wall_ms());
             self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, limit));

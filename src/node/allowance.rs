@@ -8,7 +8,7 @@ mod controller;
 
 use std::sync::{
     Mutex,
-    atomic::{AtomicU64, Ordering::Relaxed},
+    atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
 };
 
 use self::controller::{Controller, Room, Usage};
@@ -26,6 +26,8 @@ const MOVEMENT: u64 = 256 << 10;
 pub struct Allowance {
     /// The limit that is enforced without `maxmemory`; 0 while memory is plentiful.
     enforced: AtomicU64,
+    /// See [`Allowance::for_one_buffer`].
+    one_buffer: AtomicUsize,
     state: Mutex<State>,
     /// The newest results. It has a lock of its own, which is never held while the system is read.
     published: Mutex<Option<Controller>>,
@@ -61,6 +63,7 @@ impl Allowance {
         let controller = Room::tightest(&pools.read(), Usage::default()).map(Controller::new);
         Self {
             enforced: AtomicU64::new(controller.map_or(0, |controller| controller.enforced())),
+            one_buffer: AtomicUsize::new(usize::MAX),
             published: Mutex::new(controller),
             state: Mutex::new(State { pools, controller, read_at: 0, unread: 0, logged: Logged::Nothing }),
         }
@@ -72,6 +75,8 @@ impl Allowance {
         if let Some(controller) = state.step(Usage { used, buffered, unused: allocator::unused() }) {
             self.enforced.store(controller.enforced(), Relaxed);
             *lock(&self.published) = Some(controller);
+            let half = usize::try_from(controller.for_clients(maxmemory) / 2).unwrap_or(usize::MAX);
+            self.one_buffer.store(half, Relaxed);
             state.log(&controller, used, maxmemory);
         }
         let limit = self.limit(maxmemory);
@@ -104,6 +109,13 @@ impl Allowance {
     /// Bytes that the buffers of all clients may take together, unless `maxmemory-clients` is set.
     pub fn for_clients(&self, maxmemory: u64) -> u64 {
         lock(&self.published).map_or(u64::MAX, |controller| controller.for_clients(maxmemory))
+    }
+
+    /// Bytes that a buffer may take which closing a client would not free in time, such as a reply while it is built: half
+    /// of what the system can spare for clients.
+    #[inline]
+    pub fn for_one_buffer(&self) -> usize {
+        self.one_buffer.load(Relaxed)
     }
 }
 

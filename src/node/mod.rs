@@ -117,7 +117,12 @@ impl Node {
 
     /// Asks the allocator how much memory is in use.
     pub fn measure_memory(&self) {
-        self.memory.refresh(&self.store, self.clients.buffered());
+        self.memory.refresh(&self.store, self.memory_for_clients());
+    }
+
+    /// Bytes that do not count for the memory limit, since clients cause them: connections, buffers and Lua.
+    pub fn memory_for_clients(&self) -> u64 {
+        self.clients.connection_bytes() + self.clients.buffered() + crate::scripting::heap_bytes()
     }
 
     /// Acts on the present use of memory, and on changed settings: see [`pressure::Pressure::review`].

@@ -45,6 +45,7 @@ use crate::{
     bus::Bus,
     clients::{
         backlog::Backlog,
+        buffers::Charge,
         mailbox::{Bound, Post},
         replicas::{Course, Replica},
     },
@@ -109,6 +110,14 @@ struct Outlet {
     last_sent: Cell<u64>,
     /// How many connections to nodes there were.
     links: Cell<u64>,
+    /// The bytes that it has counted as client buffers.
+    charged: Cell<usize>,
+}
+
+impl Drop for Outlet {
+    fn drop(&mut self) {
+        self.charge(0);
+    }
 }
 
 /// Sends a server that follows this node what it has asked for: all data, or the rest of its stream.
@@ -157,6 +166,7 @@ fn run(node: Arc<Node>, bus: Arc<Bus>, replica: Arc<Replica>) -> io::Result<()> 
         failure: Notify::new(),
         last_sent: Cell::new(0),
         links: Cell::new(0),
+        charged: Cell::new(0),
     });
     runtime.block_on(outlet.serve());
     Ok(())
@@ -311,17 +321,22 @@ impl Outlet {
         }
     }
 
+    /// The limit of the class `replica`, or what the system can spare if that is less.
     fn bound(&self) -> Bound {
-        self.node.config.load().output_limits.replicas()
+        let (bound, spare) =
+            (self.node.config.load().output_limits.replicas(), self.node.memory.allowance().for_one_buffer());
+        Bound { hard: if bound.hard == 0 { spare } else { bound.hard.min(spare) }, ..bound }
+    }
+
+    /// Counts so many bytes of this outlet as client buffers, for which no key is evicted.
+    fn charge(&self, bytes: usize) {
+        let common = bytes as isize - self.charged.replace(bytes) as isize;
+        self.node.clients.ledger.add(Charge { common, ..Charge::default() });
     }
 
     /// How many bytes of the stream are kept for a server that comes back. It must be able to get all of them at once.
     fn backlog_limit(&self) -> usize {
-        let budget = memory::log_budget(&self.node.config.load());
-        match self.bound().hard {
-            0 => budget,
-            most => budget.min(most / 2),
-        }
+        memory::log_budget(&self.node.config.load()).min(self.bound().hard / 2)
     }
 
     /// Sends what the stream has, if the server has loaded its file.
@@ -329,7 +344,8 @@ impl Outlet {
         let mut shards = self.shards.borrow_mut();
         let bound = self.bound();
         if !shards.is_flowing {
-            if bound.hard > 0 && shards.stream.waiting() > bound.hard {
+            self.charge(shards.stream.allocated());
+            if shards.stream.waiting() > bound.hard {
                 self.fail(Why::Behind);
             }
             return;
@@ -343,9 +359,12 @@ impl Outlet {
             }
             self.post(bytes, bound);
         }
+        self.charge(self.backlog.borrow().as_ref().map_or(0, |backlog| backlog.allocated()));
     }
 
-    fn post(&self, bytes: Vec<u8>, bound: Bound) {
+    fn post(&self, mut bytes: Vec<u8>, bound: Bound) {
+        // From here on, only its length is counted.
+        bytes.shrink_to_fit();
         let now = self.node.clock.boot();
         self.last_sent.set(now);
         let mut post = Post::default();

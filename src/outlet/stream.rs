@@ -83,6 +83,11 @@ impl Stream {
         self.bytes.len()
     }
 
+    /// Bytes of memory that it takes.
+    pub(super) fn allocated(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// Bytes since the start.
     pub(super) fn len(&self) -> u64 {
         self.taken + self.bytes.len() as u64

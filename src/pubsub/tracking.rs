@@ -21,10 +21,14 @@ use crate::{
         tracking::Mode,
     },
     runtime::lock::lock,
+    store::allocated,
 };
 
 /// What RESP2 calls the channel of invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// Approximate bytes that a key takes in the table beside its name.
+const READ_BYTES: usize = 104;
 
 /// The clients that are told, and what they have read.
 #[derive(Debug)]
@@ -32,6 +36,9 @@ pub(super) struct Tracking {
     clients: HashMap<u64, Tracker>,
     /// Who has read a key since it last changed.
     readers: LruCache<Box<[u8]>, SmallVec<[u64; 2]>>,
+    /// Approximate bytes that `readers` takes, and how many it may.
+    read_bytes: usize,
+    most_read_bytes: usize,
     /// Who wants to know of all keys with this prefix.
     prefixes: HashMap<Box<[u8]>, BTreeSet<u64>>,
 }
@@ -39,7 +46,7 @@ pub(super) struct Tracking {
 impl Default for Tracking {
     fn default() -> Self {
         let (clients, prefixes) = Default::default();
-        Self { clients, readers: LruCache::unbounded(), prefixes }
+        Self { clients, readers: LruCache::unbounded(), read_bytes: 0, most_read_bytes: usize::MAX, prefixes }
     }
 }
 
@@ -53,6 +60,10 @@ struct Tracker {
 }
 
 impl Tracking {
+    fn forget_reads(&mut self) {
+        (self.readers, self.read_bytes) = (LruCache::unbounded(), 0);
+    }
+
     pub(super) fn remove(&mut self, client: u64) {
         let Some(Tracker { mode, mailbox, .. }) = self.clients.remove(&client) else { return };
         mailbox.subscription_bytes.fetch_sub(prefix_bytes(&mode), Relaxed);
@@ -105,7 +116,7 @@ impl Tables {
         let tracking = &mut self.tracking;
         let told: SmallVec<[u64; 4]> = match key {
             None => {
-                tracking.readers.clear();
+                tracking.forget_reads();
                 let clients = tracking.clients.iter_mut();
                 let told = clients.filter(|(_, tracker)| tracker.mode.broadcast || !tracker.is_blank);
                 told.map(|(client, tracker)| {
@@ -115,7 +126,8 @@ impl Tables {
                 .collect()
             }
             Some(key) => {
-                let readers = tracking.readers.pop(key).unwrap_or_default();
+                let readers = tracking.readers.pop(key).inspect(|_| tracking.read_bytes -= read_bytes(key));
+                let readers = readers.unwrap_or_default();
                 let listening = tracking.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix));
                 readers
                     .into_iter()
@@ -139,6 +151,10 @@ fn prefixes(mode: &Mode) -> Vec<Box<[u8]>> {
         Mode { prefixes, .. } if prefixes.is_empty() => vec![Box::default()],
         Mode { prefixes, .. } => prefixes.clone(),
     }
+}
+
+fn read_bytes(key: &[u8]) -> usize {
+    allocated(key.len()) + READ_BYTES
 }
 
 /// Approximate bytes of memory that the prefixes of a client take.
@@ -209,15 +225,29 @@ impl PubSub {
                 Some(readers) => readers.push(client),
                 None => {
                     tracking.readers.put(key.into(), SmallVec::from_slice(&[client]));
+                    tracking.read_bytes += read_bytes(key);
                 }
             }
         }
         let most = NonZeroUsize::new(most).map_or(usize::MAX, NonZeroUsize::get);
-        while tables.tracking.readers.len() > most
+        while (tables.tracking.readers.len() > most
+            || tables.tracking.read_bytes > tables.tracking.most_read_bytes)
             && let Some((key, readers)) = tables.tracking.readers.pop_lru()
         {
+            tables.tracking.read_bytes -= read_bytes(&key);
             readers.iter().for_each(|client| tables.tell_tracker(*client, Some(&key), bound, now));
         }
+    }
+
+    /// Sets how many bytes the keys that clients have read may take, and forgets them all if no client tracks. Returns the
+    /// bytes that they take.
+    pub fn bound_reads(&self, most_bytes: usize) -> usize {
+        let tracking = &mut lock(&self.tables).tracking;
+        tracking.most_read_bytes = most_bytes;
+        if tracking.clients.is_empty() && !tracking.readers.is_empty() {
+            tracking.forget_reads();
+        }
+        tracking.read_bytes
     }
 
     /// Tells the clients of all nodes that a key has changed; `None`: that all may have.
@@ -240,7 +270,7 @@ impl PubSub {
     /// Figures for INFO.
     pub fn tracking(&self) -> Figures {
         let tables = lock(&self.tables);
-        let Tracking { clients, readers, prefixes } = &tables.tracking;
+        let Tracking { clients, readers, prefixes, .. } = &tables.tracking;
         Figures { clients: clients.len(), keys: readers.len(), prefixes: prefixes.len() }
     }
 }

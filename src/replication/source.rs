@@ -56,6 +56,8 @@ pub struct Source {
     passed_over: bool,
     /// Whether the last [`Source::go_on`] left records unsent because too many bytes waited.
     ran_out_of_room: bool,
+    /// The shard from which the next [`Source::go_on`] looks for logs to send.
+    next_log: ShardId,
     /// The account of the replica's memory, once the replica has sent a budget.
     reporter: Option<Reporter>,
 }
@@ -107,6 +109,7 @@ impl Source {
             stale,
             passed_over,
             ran_out_of_room: false,
+            next_log: ShardId(0),
             reporter: None,
         }
     }
@@ -296,8 +299,16 @@ impl Source {
         self.say(Kind::Copy, id, epoch, Offset(0), &[]);
     }
 
-    /// Sends new records of a shard's log, if the replica follows it.
+    /// Sends new records of a shard's log, if the replica follows it. While other shards wait for room, it waits, too.
     pub fn pump(&mut self, id: ShardId) {
+        if !self.ran_out_of_room {
+            self.send_log(id);
+        } else if self.follows(id) {
+            self.unfinished.insert(id);
+        }
+    }
+
+    fn send_log(&mut self, id: ShardId) {
         let Some(Follower { epoch, state: State::Following, mut sent, .. }) =
             self.followers.get(&id).copied()
         else {
@@ -364,9 +375,16 @@ impl Source {
             self.hear(id, topology);
         }
         let (mut may_copy, mut copies) = (may_copy, false);
+        // Logs take turns, or those of the last shards would never be sent under load.
+        let in_turn = self.unfinished.range(self.next_log..).chain(self.unfinished.range(..self.next_log));
+        for id in in_turn.copied().collect::<Vec<_>>() {
+            if self.out.len() < OUT_LIMIT && self.follows(id) {
+                self.next_log = ShardId(id.0 + 1);
+                self.send_log(id);
+            }
+        }
         for id in self.unfinished.iter().copied().collect::<Vec<_>>() {
             match self.followers.get(&id).map(|follower| follower.state) {
-                Some(State::Following) => self.pump(id),
                 Some(State::Copying) if !self.admits_sync() => self.send_backlog(id),
                 Some(State::Copying) => {
                     copies = true;
@@ -374,7 +392,7 @@ impl Source {
                         may_copy = !self.step_copy(id);
                     }
                 }
-                Some(State::Asked) | None => {}
+                Some(State::Asked | State::Following) | None => {}
             }
         }
         self.ran_out_of_room = self.out.len() >= OUT_LIMIT && self.is_behind();
@@ -426,8 +444,11 @@ impl Source {
 
     /// Whether records of a log wait to be sent.
     fn is_behind(&self) -> bool {
-        let follows = |id| self.followers.get(id).is_some_and(|follower| follower.state == State::Following);
-        self.unfinished.iter().any(follows)
+        self.unfinished.iter().any(|id| self.follows(*id))
+    }
+
+    fn follows(&self, id: ShardId) -> bool {
+        self.followers.get(&id).is_some_and(|follower| follower.state == State::Following)
     }
 
     /// Does one step of a copy. Returns `false` if the shard is locked or does not have its role yet.

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::{
     ConnKey, Executed, Key, PendingId, Request, Router, ShardIds, USUAL_SHARDS,
     attempt::{Attempt, Begun, TOO_LATE, Why, begin},
-    execute::{is_held, settle},
+    execute::{is_held, run_bounded, settle},
     frame::LogPositions,
     room::Room,
     scripts::Habit,
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     clients::PortKind,
     commands::{
-        CommandError, Cx, Flags, Reply, Run, Spread, dispatch,
+        CommandError, Cx, Flags, Reply, Run, Spread,
         error::is_error,
         events::{Changes, take_changes},
         generic::scan::{Found, Scan},
@@ -358,7 +358,7 @@ impl Router {
             _ => {
                 if let Some(handler) = command.run.handler() {
                     self.with_locked(node, guards, db, request.silent, keys, moment, out, |cx| {
-                        dispatch::run(handler, cx, args);
+                        run_bounded(node, command, handler, cx, args);
                     });
                     let mut changes = Changes::new();
                     guards.iter_mut().for_each(|guard| changes.extend(take_changes(guard)));

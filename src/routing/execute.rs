@@ -285,7 +285,11 @@ impl Router {
         let mut locked = [&mut *guard];
         let db = Db::new(Locked::new(&mut locked, slots), db, now.wall, access);
         let mut cx = Cx { db, keys: &[key], out, random, limits: &settings.limits, waited: false };
-        dispatch::run(handler, &mut cx, args);
+        if command.flags.has(Flags::FAST) {
+            dispatch::run(handler, &mut cx, args);
+        } else {
+            run_bounded(node, command, handler, &mut cx, args);
+        }
         lookups.add(cx.db.lookups());
         guard.core.log.end_group();
         let (mut written, mut told) = (LogPositions::new(), Changes::new());
@@ -336,7 +340,7 @@ impl Router {
             cx.out.null_array();
             Done::Waits
         } else {
-            dispatch::run(handler, &mut cx, request.args)
+            run_bounded(&node, request.command, handler, &mut cx, request.args)
         };
         let mut waits = done == Done::Waits && request.waits;
         let lasting = match request.command.run {
@@ -444,6 +448,24 @@ impl Router {
             silent,
         }
     }
+}
+
+/// Runs a handler. The reply of a read becomes an error before it takes more memory than the system can spare. That of a
+/// write is never cut short, since it may hold the only copy of what was removed.
+pub(super) fn run_bounded(
+    node: &Node,
+    command: &Command,
+    handler: Handler,
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+) -> Done {
+    if command.flags.has(Flags::WRITE) {
+        return dispatch::run(handler, cx, args);
+    }
+    let mark = cx.out.begin_bounded(node.memory.allowance().for_one_buffer());
+    let done = dispatch::run(handler, cx, args);
+    cx.out.end_bounded(mark);
+    done
 }
 
 /// Notes what a shard has become, before it is unlocked: how far its log reaches now, what has expired, and who may be

@@ -15,7 +15,7 @@ use super::{
     task::Follows,
 };
 use crate::{
-    commands::{Command, Flags, Gather, Reply, Run, generic::on_shards::OnShards},
+    commands::{Command, Flags, Gather, Reply, Run, generic::on_shards::OnShards, reply::NO_ROOM},
     telemetry::commandlog::{Kind, kept},
 };
 
@@ -59,6 +59,7 @@ impl Router {
     pub(super) fn walk(&mut self, id: PendingId, request: &Request<'_>, shards: Vec<ShardId>) {
         let (command, args) = self.as_asked(request.command, request.args);
         let args = OwnedArgs::from(args);
+        let mut room = self.node.memory.allowance().for_one_buffer();
         self.begin(id, Follows::Parts, move |steps, request| async move {
             let mut answers = Vec::with_capacity(shards.len());
             for shard in shards {
@@ -67,10 +68,15 @@ impl Router {
                 let step = request.step(asks, args);
                 // It is visited here. If it has moved away, its new owner is asked.
                 let (step, visited) = steps.with(move |router, _| router.visit(step, shard)).await;
-                answers.push(match visited {
+                let answer = match visited {
                     Some(answer) => answer,
                     None => steps.run(step).await,
-                });
+                };
+                let Some(left) = room.checked_sub(answer.reply.capacity()) else {
+                    return NO_ROOM.into();
+                };
+                room = left;
+                answers.push(answer);
             }
             let Joined { replies, written, walked } = answers.into();
             let mut out = Reply::new(request.resp);

@@ -191,6 +191,7 @@ fn run(
     out.reserve(REPLY_ROOM);
     let outcome =
         running::lend(host, state, || lua.run(function, input, |value| to_resp::reply(value, resp, out)));
+    lua.tidy();
     if state.ended {
         out.truncate(start);
         return Err(Interrupted);

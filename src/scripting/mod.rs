@@ -34,6 +34,7 @@ mod direct;
 mod engine;
 mod flags;
 mod from_resp;
+mod heap;
 mod libraries;
 mod library;
 mod modules;
@@ -53,6 +54,7 @@ use ringfort_protocol::{Args, Resp};
 pub use self::{
     engine::{Call, Engine, FunctionCall, Settings},
     flags::Flags,
+    heap::heap_bytes,
     libraries::{LIBRARIES_LIMIT, Libraries, Shelf, Stored},
     library::{FunctionInfo, Library, library_name},
     sha::Sha,

@@ -8,6 +8,7 @@ use super::{
     Flags, Settings, Sha, api,
     compiled::{Compiled, compile},
     direct::{Content, Input, Runner, function},
+    heap::Share,
     library, modules, pattern, raised, running,
 };
 
@@ -18,6 +19,9 @@ const CHECK_EVERY: u32 = 10_000;
 /// without these bytes that would be after every few hundred small scripts.
 const BALLAST: usize = 1 << 20;
 
+/// A run ends with a collection if the state has grown by this many bytes, and doubled, since the last such collection.
+const GARBAGE: usize = 4 << 20;
+
 /// A Lua state with Redis' sandbox, and the scripts that were compiled in it.
 pub(super) struct LuaState {
     lua: Lua,
@@ -25,6 +29,9 @@ pub(super) struct LuaState {
     memory_limit: usize,
     /// Bytes in use above which a run begins with a collection of garbage.
     crowded: usize,
+    /// Bytes in use after the last collection at the end of a run.
+    live: Cell<usize>,
+    share: Rc<Share>,
     runner: Runner,
     /// Makes `_G` show other globals.
     show: Function,
@@ -52,7 +59,10 @@ impl LuaState {
         let (show, in_scripts, in_functions, in_libraries) = sandbox.call::<(_, Table, _, _)>(from_rust)?;
         let runner = Runner::new(&lua, &in_scripts, function(&lua, raised::fail)?)?;
         let globals = [in_scripts, in_functions, in_libraries];
-        lua.set_global_hook(HookTriggers::new().every_nth_instruction(CHECK_EVERY), |_, _| {
+        let share = Rc::new(Share::default());
+        let in_hook = Rc::clone(&share);
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(CHECK_EVERY), move |lua, _| {
+            in_hook.set(lua.used_memory());
             running::with(|mut run| run.check())?;
             Ok(VmState::Continue)
         })?;
@@ -60,9 +70,9 @@ impl LuaState {
         let _ballast = lua.create_string(vec![0; BALLAST])?;
         let memory_limit = settings.memory;
         let crowded = memory_limit / 2;
-        let shown = Cell::default();
+        let (shown, live) = (Cell::default(), Cell::new(lua.used_memory()));
         lua.set_memory_limit(memory_limit)?;
-        Ok(Self { lua, compiled, memory_limit, crowded, runner, show, globals, shown, _ballast })
+        Ok(Self { lua, compiled, memory_limit, crowded, live, share, runner, show, globals, shown, _ballast })
     }
 
     /// A compiled script and its flags. The error is the text of the error reply.
@@ -97,6 +107,24 @@ impl LuaState {
             self.shown.set(globals);
         }
         self.runner.run(&self.lua, (function, input), use_it)
+    }
+
+    /// Frees what a large run has left behind. Lua collects only while it allocates, so an idle state would keep it.
+    pub(super) fn tidy(&self) {
+        let live = self.live.get();
+        if self.lua.used_memory() > live + live.max(GARBAGE) {
+            // Each collection only halves Lua's table of strings and its buffer.
+            loop {
+                let before = self.lua.used_memory();
+                // Nothing fails here: no destructor raises an error.
+                let _ = self.lua.gc_collect();
+                if self.lua.used_memory() + GARBAGE / 16 > before {
+                    break;
+                }
+            }
+            self.live.set(self.lua.used_memory());
+        }
+        self.share.set(self.lua.used_memory());
     }
 
     /// Collects garbage if the state would begin with more than half of its memory taken. Lua itself does not collect

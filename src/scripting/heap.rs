@@ -1,0 +1,36 @@
+//! The memory of all Lua states of the process. As in Redis, it does not count for `maxmemory`.
+
+use std::{
+    cell::Cell,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+/// A state publishes its size when that has changed by this many bytes.
+const STEP: usize = 256 << 10;
+
+static TOTAL: AtomicUsize = AtomicUsize::new(0);
+
+/// Bytes that all Lua states take.
+pub fn heap_bytes() -> u64 {
+    TOTAL.load(Relaxed) as u64
+}
+
+/// The part of one state in [`heap_bytes`].
+#[derive(Debug, Default)]
+pub(super) struct Share(Cell<usize>);
+
+impl Share {
+    /// Notes the present size of the state.
+    pub(super) fn set(&self, bytes: usize) {
+        if bytes.abs_diff(self.0.get()) >= STEP {
+            // Wraps around for a state that has shrunk, and so subtracts.
+            TOTAL.fetch_add(bytes.wrapping_sub(self.0.replace(bytes)), Relaxed);
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        TOTAL.fetch_sub(self.0.get(), Relaxed);
+    }
+}

@@ -1,0 +1,96 @@
+"""Memory that clients cause beside their buffers evicts no keys either, and does not get a node killed."""
+
+import contextlib
+import signal
+import subprocess
+
+import pytest
+
+from caches import MIB, Shape, cache, fill, info, present, run
+from groups import EmulatedGroup
+from nodes import ROOT, Cluster, ErrorReply, free_port
+
+KEYS = 14_000
+
+
+@contextlib.contextmanager
+def nearly_full():
+    """A node that must not evict any key meanwhile."""
+    with cache([Shape(17)]) as cluster:
+        (node,) = cluster.nodes
+        assert fill(node, "key:", KEYS) == []
+        yield cluster, node
+        assert present(node, "key:", range(KEYS)) == KEYS
+
+
+def until_measured(cluster, node):
+    """Waits for longer than a rise of the allocator's figure takes to count."""
+    with node.connect() as connection:
+        assert connection("SET", "clock", 1) == "OK"
+        cluster.until("two seconds of measurements", lambda: connection("OBJECT", "IDLETIME", "clock") >= 2)
+
+
+def test_the_garbage_of_large_scripts_is_freed():
+    script = "local t = {} for i = 1, 20000 do t[i] = string.rep('v', 1000) .. i end return #t"
+    with nearly_full() as (cluster, node), node.connect(timeout=60) as connection:
+        assert [connection("EVAL", script, 0) for _ in range(4)] == [20_000] * 4
+        until_measured(cluster, node)
+        memory = info(node, "memory")
+        assert memory["allocator_allocated"] - memory["used_memory"] < 16 * MIB
+
+
+def test_the_tracking_table_evicts_nothing_and_goes_with_the_last_tracker():
+    with nearly_full() as (cluster, node):
+        with node.connect() as tracker:
+            assert tracker("CLIENT", "TRACKING", "ON") == "OK"
+            assert run(tracker, (("GET", f"absent:{number}") for number in range(60_000))) == []
+            until_measured(cluster, node)
+            assert info(node, "stats")["tracking_total_keys"] == 60_000
+        cluster.until("the table is freed", lambda: info(node, "stats")["tracking_total_keys"] == 0)
+
+
+def test_idle_connections_do_not_count_for_the_limit():
+    with nearly_full() as (cluster, node), contextlib.ExitStack() as stack:
+        until_measured(cluster, node)
+        before = info(node, "memory")["used_memory"]
+        assert all(stack.enter_context(node.connect())("PING") == "PONG" for _ in range(800))
+        until_measured(cluster, node)
+        assert info(node, "memory")["used_memory"] - before < 800 * 700
+
+
+def test_the_stream_of_a_paused_redis_replica_evicts_nothing(tmp_path):
+    port, guard = free_port()
+    with guard, nearly_full() as (cluster, node):
+        options = ["--bind", "127.0.0.1", "--port", str(port), "--dir", tmp_path, "--save", ""]
+        follows = ["--replicaof", *map(str, node.address)]
+        replica = subprocess.Popen(["redis-server", *options, *follows], stdout=subprocess.DEVNULL)
+        try:
+            cluster.until("the server has loaded the data", lambda: "now gets each write" in node.logged())
+            replica.send_signal(signal.SIGSTOP)
+            for _ in range(4):
+                assert fill(node, "key:", 10_000) == []
+            until_measured(cluster, node)
+        finally:
+            replica.kill()
+            replica.wait()
+
+
+@pytest.mark.parametrize("command", [("LRANGE", "list", 0, -1), ("MGET", *["text"] * 4_000), ("KEYS", "*")])
+def test_a_reply_that_the_control_group_has_no_room_for_is_an_error(tmp_path, command):
+    library = tmp_path / "emulation.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/clients/emulation.c"], check=True)
+    value = b"v" * 10_000
+    with (
+        contextlib.closing(EmulatedGroup(256 * MIB, tmp_path, library)) as group,
+        Cluster(0, arguments=["--maxmemory", "75%", "--lease-ms", "5000"]) as cluster,
+    ):
+        node = cluster.new()
+        node.prefix = list(group.prefix)
+        cluster.start(node)
+        cluster.until_settled(1)
+        with node.connect() as connection:
+            writes = [("SET", b"%d" % number + value, 1) for number in range(4_000)]
+            assert run(connection, [*writes, *[("RPUSH", "list", value)] * 4_000, ("SET", "text", value)]) == []
+            reply = connection(*command)
+            assert isinstance(reply, ErrorReply) and "ask for less at a time" in str(reply)
+            assert connection("LRANGE", "list", 0, 9) == [value] * 10
