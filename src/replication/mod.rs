@@ -60,6 +60,9 @@ const COPY_REST: Duration = Duration::from_millis(1);
 /// How many bytes are read from a socket and applied before other tasks have their turn.
 const READ_BUFFER: usize = 64 << 10;
 
+/// How many such reads complete one message before other tasks have their turn.
+const READS_AT_ONCE: usize = 32;
+
 /// The read buffer that all connections of an event loop share.
 type Buffer = Rc<RefCell<Vec<u8>>>;
 
@@ -433,18 +436,22 @@ fn buffer() -> Buffer {
     Rc::new(RefCell::new(vec![0; READ_BUFFER]))
 }
 
-/// Reads what has come, up to the size of a buffer. The end of the stream is an error.
+/// Reads what has come, up to the size of a buffer. Of a large message it reads more: one buffer in each turn of a busy
+/// loop would let the replica fall behind. The end of the stream is an error.
 fn read(stream: &Stream, buffer: &Buffer, input: &mut Vec<u8>) -> io::Result<()> {
     let mut buffer = buffer.borrow_mut();
-    match stream.try_read(&mut buffer) {
-        Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-        Ok(len) => {
-            input.extend_from_slice(&buffer[..len]);
-            Ok(())
+    for _ in 0..READS_AT_ONCE {
+        match stream.try_read(&mut buffer) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(len) => input.extend_from_slice(&buffer[..len]),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            Err(error) => return Err(error),
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-        Err(error) => Err(error),
+        if wire::length(input).is_none_or(|len| len <= input.len()) {
+            break;
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

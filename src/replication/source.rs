@@ -348,9 +348,7 @@ impl Source {
             drop(pieces);
             sent = Offset(sent.0 + len as u64);
             shard.core.log.advance_reader(self.to, sent);
-            if shard.core.log.is_over_limit() {
-                node.store.settle(&mut shard);
-            }
+            node.store.free_sent_records(&mut shard);
             if end == sent {
                 break true;
             }

@@ -285,7 +285,7 @@ impl Router {
         let mut locked = [&mut *guard];
         let db = Db::new(Locked::new(&mut locked, slots), db, now.wall, access);
         let mut cx = Cx { db, keys: &[key], out, random, limits: &settings.limits, waited: false };
-        if command.flags.has(Flags::FAST) {
+        if command.flags.has(Flags::FAST) || command.flags.has(Flags::WRITE) {
             dispatch::run(handler, &mut cx, args);
         } else {
             run_bounded(node, command, handler, &mut cx, args);

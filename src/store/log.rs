@@ -131,8 +131,8 @@ impl Log {
     }
 
     /// See [`Readers::drop_slow`].
-    pub(super) fn drop_slow_readers(&mut self) {
-        self.readers.drop_slow(self.end);
+    pub(super) fn drop_slow_readers(&mut self, is_stalled: bool) {
+        self.readers.drop_slow(self.end, is_stalled);
     }
 
     /// Takes up to `limit` bytes from now on; 0 keeps none.
@@ -589,9 +589,13 @@ mod tests {
 
     #[test]
     fn a_reader_that_stalls_loses_its_records_until_it_has_caught_up() {
+        let (mut log, _) = log_with_reader();
+        (0..10).for_each(|_| log.drop_slow_readers(false));
+        log.limit(1_000);
+        assert_eq!(log.start(), Offset(0), "a reader of a busy link gets more time");
         let (mut log, reader) = log_with_reader();
         let looks = (1..100).find(|_| {
-            log.drop_slow_readers();
+            log.drop_slow_readers(true);
             log.limit(1_000);
             log.taken() == 0
         });

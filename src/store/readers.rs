@@ -6,9 +6,13 @@
 use ringfort_cluster::Member;
 use smallvec::SmallVec;
 
-/// A reader is dropped if it has not reached its goal after this many calls of [`Readers::drop_slow`]: a quarter of a
-/// second during which the logs were over their budget.
-const READER_LAG_LIMIT: u8 = 5;
+/// A reader is dropped if it has not reached its goal after this many calls of [`Readers::drop_slow`]: a second during
+/// which the logs were over their budget.
+const READER_LAG_LIMIT: u8 = 20;
+
+/// A call counts this many times if no log of the node was sent on since the last one. Writes may be waiting for nothing
+/// then, so a stalled reader is dropped after a quarter of a second.
+const STALL_WEIGHT: u8 = 4;
 
 #[derive(Clone, Copy, Debug)]
 struct Reader {
@@ -50,12 +54,12 @@ impl Readers {
     }
 
     /// Drops the readers that lag for too long behind the `end` of the log.
-    pub(super) fn drop_slow(&mut self, end: u64) {
+    pub(super) fn drop_slow(&mut self, end: u64, is_stalled: bool) {
         self.0.retain(|reader| {
             if reader.sent >= reader.goal {
                 (reader.goal, reader.misses) = (end, 0);
             } else {
-                reader.misses += 1;
+                reader.misses += if is_stalled { STALL_WEIGHT } else { 1 };
             }
             reader.misses < READER_LAG_LIMIT
         });
