@@ -360,11 +360,9 @@ mod tests {
     fn a_server_that_is_behind_the_log_has_to_begin_anew() {
         let mut pair = Pair::new();
         pair.talk().unwrap();
-        pair.source = source(&pair.node);
+        std::mem::replace(&mut pair.source, source(&pair.node)).end();
         pair.source.sync(&pair.topology);
         (0..1_000).for_each(|number| pair.set(&format!("k{number}")));
-        // The logs keep their records for a while.
-        (0..10).for_each(|_| pair.node.store.trim_logs());
         assert_eq!(pair.talk(), Err(Why::Lost));
     }
 

@@ -160,7 +160,7 @@ def test_the_cluster_must_be_empty_or_its_keys_may_be_replaced(empty):
 
 def test_a_full_cluster_evicts_while_keys_come_or_the_error_names_the_settings():
     with Cluster(2) as small, running() as source, source.connect() as there, small.nodes[0].connect() as here:
-        there.pipeline([("SET", f"key:{number}", "x" * 500) for number in range(12_000)])
+        there.pipeline([("SET", f"key:{number}", "x" * 500) for number in range(18_000)])
         for node in small.nodes:
             with node.connect() as connection:
                 assert connection("CONFIG", "SET", "maxmemory", "8mb") == "OK"
@@ -171,7 +171,7 @@ def test_a_full_cluster_evicts_while_keys_come_or_the_error_names_the_settings()
         assert here("FLUSHALL") == "OK"
         done = ringfort(*arguments)
         assert done.returncode == 0, done.stderr
-        assert 0 < here("DBSIZE") < 12_000
+        assert 0 < here("DBSIZE") < 18_000
 
 
 def test_what_is_no_source_is_told(empty, tmp_path):
