@@ -360,7 +360,7 @@ mod tests {
     fn a_server_that_is_behind_the_log_has_to_begin_anew() {
         let mut pair = Pair::new();
         pair.talk().unwrap();
-        std::mem::replace(&mut pair.source, source(&pair.node)).end();
+        mem::replace(&mut pair.source, source(&pair.node)).end();
         pair.source.sync(&pair.topology);
         (0..1_000).for_each(|number| pair.set(&format!("k{number}")));
         assert_eq!(pair.talk(), Err(Why::Lost));
