@@ -14,9 +14,9 @@ KEYS = 14_000
 
 
 @contextlib.contextmanager
-def nearly_full():
+def nearly_full(mib=17):
     """A node that must not evict any key meanwhile."""
-    with cache([Shape(17)]) as cluster:
+    with cache([Shape(mib)]) as cluster:
         (node,) = cluster.nodes
         assert fill(node, "key:", KEYS) == []
         yield cluster, node
@@ -32,7 +32,8 @@ def until_measured(cluster, node):
 
 def test_the_garbage_of_large_scripts_is_freed():
     script = "local t = {} for i = 1, 20000 do t[i] = string.rep('v', 1000) .. i end return #t"
-    with nearly_full() as (cluster, node), node.connect(timeout=60) as connection:
+    # The account of a running script lags by some megabytes.
+    with nearly_full(30) as (cluster, node), node.connect(timeout=60) as connection:
         assert [connection("EVAL", script, 0) for _ in range(4)] == [20_000] * 4
         until_measured(cluster, node)
         memory = info(node, "memory")
