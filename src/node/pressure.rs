@@ -82,7 +82,7 @@ struct State {
 struct Primary {
     usage: Usage,
     requested: u64,
-    /// When it was last free of debt, or paid some.
+    /// When the primary last evicted for its assignment, or received one with none pending.
     progressed: u64,
     quota: i64,
     needs_budget: bool,
@@ -167,7 +167,7 @@ impl State {
         for (_, primary) in self.primaries.iter_mut().filter(|(_, primary)| primary.debt() > 0) {
             let has_stalled = now.saturating_sub(primary.progressed) >= STALL_NS;
             if has_stalled {
-                // Its next report brings it back.
+                // Exclude the primary from assignments until its next report.
                 primary.usage.offer = Offer::default();
             }
             if has_stalled || !is_needed {
@@ -246,8 +246,8 @@ impl Pressure {
         if state.own_at.is_none_or(|at| now.saturating_sub(at) >= OFFER_NS) {
             (state.own, state.own_at) = (sample(), Some(now));
         }
-        // Debts stay small, so that each lot is drawn on fresh offers. While one is at its bound, nobody is drawn: the
-        // quickest party would get more than its share.
+        // Bound the pending evictions of each primary, so that assignments use recent offers. While any primary is at
+        // the bound, assign nothing: otherwise the fastest party would evict more than its share.
         let most = gauge.slack;
         while self.unassigned(gauge) > 0 && state.primaries.iter().all(|(_, primary)| primary.debt() < most) {
             match state.draw((self.unassigned(gauge) / CHUNKS).min(most / 2).max(smallest)) {
@@ -316,7 +316,7 @@ impl Pressure {
         };
         let primary = &mut state.primaries[id.0];
         let base = primary.usage.growth;
-        // Above the ceiling, what a primary has written beyond its quota stays beyond it.
+        // Above the ceiling, never raise the quota: the primary must first evict its excess.
         primary.quota =
             if allowance > 0 { base.saturating_add_unsigned(allowance) } else { primary.quota.min(base) };
         Some(Budget { base, quota: primary.quota, requested: primary.requested, mode })

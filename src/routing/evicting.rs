@@ -44,7 +44,7 @@ pub(super) struct Evicting {
     own_share: u64,
     /// Keys that commands of this turn have evicted beyond those that each may.
     in_turn: usize,
-    /// What was evicted since this loop last asked the allocator.
+    /// The keys and bytes that this loop has evicted since it last read the allocator's statistics.
     unmeasured_keys: usize,
     unmeasured_bytes: u64,
 }

@@ -3,7 +3,8 @@
 //! Every write appends its effect under the shard's lock, as one record: its length (four bytes, little endian, which
 //! do not count themselves), the database (one byte), and the command in RESP. A position in the log is an offset in
 //! bytes since the shard began. The log keeps the newest part, within its limit, so that a replica that was away for a
-//! moment goes on where it stopped. Beyond the limit it keeps what its [readers](super::readers) were not sent yet. A shard that nobody follows keeps its offset only.
+//! moment goes on where it stopped. Records that a [replica](super::readers) has not been sent yet are kept even beyond the
+//! limit. A shard that nobody follows keeps its offset only.
 
 use std::collections::VecDeque;
 
