@@ -213,13 +213,13 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     let probe = Duration::from_secs(1);
     let probes = TcpKeepalive::new().with_time(probe).with_interval(probe).with_retries(2);
     socket.set_tcp_keepalive(&probes)?;
-    socket.set_tcp_user_timeout(Some(SILENCE_LIMIT))
+    crate::env::os::limit_unacknowledged(socket, Some(SILENCE_LIMIT))
 }
 
 /// Switches the limit for unacknowledged bytes off. An event loop reads the other end, and may be busy for long;
 /// [`Stream::lost`] finds out whether its node is alive.
 fn let_it_be_busy(stream: &TcpStream) -> io::Result<()> {
-    SockRef::from(stream).set_tcp_user_timeout(None)
+    crate::env::os::limit_unacknowledged(SockRef::from(stream), None)
 }
 
 /// Whether the secret may be empty: only while nobody but this machine can reach the bus.

@@ -12,7 +12,6 @@ use std::{
 };
 
 use ringfort_cluster::Address;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
@@ -114,21 +113,8 @@ impl Stream {
                 );
                 return;
             }
-            self.is_open.set(self.has_unsent());
+            self.is_open.set(crate::env::os::has_unsent(SockRef::from(&self.socket)));
         }
-    }
-
-    /// Whether the socket holds bytes for which the other side has no room.
-    fn has_unsent(&self) -> bool {
-        let socket = SockRef::from(&self.socket);
-        // With this limit, a socket is writable only while it holds nothing that was not sent.
-        let is_writable = socket.set_tcp_notsent_lowat(1).and_then(|()| {
-            let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-            Ok(poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], Some(&at_once))? > 0)
-        });
-        // 0 restores the default. This cannot fail if the first call succeeded.
-        let _ = socket.set_tcp_notsent_lowat(0);
-        matches!(is_writable, Ok(false))
     }
 }
 
@@ -177,9 +163,9 @@ mod tests {
             let (address, greeted, serve) = busy_node().await;
             let bus = Bus::new(NodeId([1; 20]), "");
             let stream = Stream::new(bus.connect(&address, Purpose::Requests).await.unwrap());
-            assert!(!stream.has_unsent());
+            assert!(!crate::env::os::has_unsent(SockRef::from(&stream.socket)));
             while stream.try_write(&[0; 1 << 16]).is_ok() {}
-            assert!(stream.has_unsent());
+            assert!(crate::env::os::has_unsent(SockRef::from(&stream.socket)));
             // This takes longer than the limit of two seconds that other connections have.
             tokio::select! {
                 () = stream.lost(&bus, || Some(address.clone())) => panic!("it is alive"),

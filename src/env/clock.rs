@@ -2,6 +2,8 @@
 
 use rustix::time::{ClockId, clock_gettime};
 
+use super::os;
+
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
     /// Time since the machine started, in nanoseconds, suspensions included (`CLOCK_BOOTTIME`): for latencies and
@@ -38,18 +40,15 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn boot(&self) -> u64 {
-        let time = clock_gettime(ClockId::Boottime);
-        time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+        os::boot_time()
     }
 
     fn raw(&self) -> u64 {
-        let time = clock_gettime(ClockId::MonotonicRaw);
-        time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+        os::raw_time()
     }
 
     fn coarse(&self) -> u64 {
-        let time = clock_gettime(ClockId::MonotonicCoarse);
-        time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+        os::coarse_time()
     }
 
     fn wall_ms(&self) -> u64 {

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::machine::kilobytes;
+use super::{machine::kilobytes, os};
 
 /// The names that differ between the two versions of control groups.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Pools {
     /// The pools as they are now: limits may change, and a process may be moved to another group. Empty if the system
     /// reports nothing. Takes about 0.1 ms.
     pub fn read(&self) -> Vec<Pool> {
-        let machine = self.machine();
+        let machine = self.machine().or_else(os::memory_without_proc);
         let mut pools = Vec::from_iter(machine);
         if let Some((hierarchy, own)) = self.own_group() {
             let groups = own.ancestors().take_while(|group| group.starts_with(&hierarchy.directory));

@@ -8,6 +8,7 @@ pub mod files;
 pub mod machine;
 pub mod memory;
 pub mod names;
+pub mod os;
 pub mod process;
 pub mod program;
 pub mod random;

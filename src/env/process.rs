@@ -1,10 +1,8 @@
 //! What the operating system reports about this process and its machine.
 
-use std::fs;
-
 use sysinfo::{MemoryRefreshKind, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
-use super::memory::Pools;
+use super::{memory::Pools, os};
 
 /// Facts about this process. What the system does not report is 0 or empty.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +31,7 @@ impl Process {
     pub fn now() -> Self {
         let uname = rustix::system::uname();
         let text = |text: &std::ffi::CStr| text.to_string_lossy().into_owned();
-        let (cpu_user, cpu_system) = cpu(&fs::read_to_string("/proc/self/stat").unwrap_or_default());
+        let (cpu_user, cpu_system) = os::process_cpu();
         let process = Self {
             id: std::process::id(),
             executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
@@ -59,25 +57,9 @@ impl Process {
     }
 }
 
-/// User and system time in seconds: the 14th and 15th field of `stat` in `/proc`, in hundredths. The second field is the
-/// name of the program or thread, which may hold anything.
-pub(super) fn cpu(stat: &str) -> (f64, f64) {
-    let behind_name = stat.rsplit_once(')').map_or("", |parts| parts.1);
-    let mut fields = behind_name.split_whitespace().skip(11);
-    let mut seconds = || fields.next().and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0) / 100.0;
-    (seconds(), seconds())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_are_found_in_what_the_kernel_prints() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 0 0 0 250 75 0 0 20 0 1 0";
-        assert_eq!(cpu(stat), (2.5, 0.75));
-        assert_eq!(cpu(""), (0.0, 0.0));
-    }
 
     #[test]
     fn a_process_knows_itself() {

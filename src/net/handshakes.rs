@@ -65,8 +65,7 @@ pub fn run(
     listeners: Vec<(PortKind, std::net::TcpListener)>,
     loops: Vec<mpsc::Sender<Greeted>>,
 ) -> io::Result<()> {
-    // On Linux this is about the calling thread. Without it, handshakes have the same right to the processor as others.
-    let _ = rustix::process::nice(NICENESS);
+    crate::env::os::lower_thread_priority(NICENESS);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default())?;
     runtime.block_on(async {

@@ -12,8 +12,9 @@ use std::{
     sync::Arc,
 };
 
-use rustix::net::sockopt;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
+
+use crate::env::os;
 
 /// Connections that may wait to be accepted, as in Redis (`tcp-backlog`).
 const BACKLOG: i32 = 511;
@@ -28,13 +29,9 @@ const DATAGRAM_ROOM: usize = 1_024;
 /// up. Returns how many fit, which the system may limit (`net.core.rmem_max`).
 pub fn datagrams(address: SocketAddr) -> io::Result<(UdpSocket, usize)> {
     let socket = UdpSocket::bind(address)?;
-    let buffer = SockRef::from(&socket);
-    // The system gives twice what it is asked for, and a process that may change its limit is not bound by it.
-    let wanted = DATAGRAMS * DATAGRAM_ROOM / 2;
-    if sockopt::set_socket_recv_buffer_size_force(&socket, wanted).is_err() {
-        buffer.set_recv_buffer_size(wanted)?;
-    }
-    let room = buffer.recv_buffer_size()? / DATAGRAM_ROOM;
+    // Linux gives twice what it is asked for.
+    os::grow_receive_buffer(&socket, DATAGRAMS * DATAGRAM_ROOM / 2)?;
+    let room = SockRef::from(&socket).recv_buffer_size()? / DATAGRAM_ROOM;
     Ok((socket, room))
 }
 

@@ -17,11 +17,13 @@ use std::{
     time::Duration,
 };
 
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{Access, AsName, background_thread, epoch, stats, thread};
 
 use crate::{
-    env::memory::{self, Resident},
+    env::{
+        memory::{self, Resident},
+        os,
+    },
     runtime::{lock::lock, tasks},
 };
 
@@ -109,8 +111,7 @@ pub(super) fn held_by_thread() -> Option<u64> {
 
 /// Turns huge pages off for this process until its heap is large. Call it before anything is allocated.
 pub extern "C" fn start_in_small_pages() {
-    let were_on = transparent_huge_pages_are_disabled() == Ok(false);
-    CONTROLS_HUGE_PAGES.store(were_on && disable_transparent_huge_pages(true).is_ok(), Relaxed);
+    CONTROLS_HUGE_PAGES.store(os::huge_pages_are_allowed() && os::allow_huge_pages(false), Relaxed);
 }
 
 /// Makes the allocator return unused pages after [`KEEP_PAGES_MS`], by a thread of its own, so that idle arenas do so,
@@ -179,7 +180,7 @@ fn control_pages() -> std::io::Result<()> {
         if has_moved && let Some((allocator, _)) = measure() {
             checked_at = resident;
             let wanted = huge_page.is_some_and(|page| wants_huge_pages(&allocator, resident, bound, page));
-            if wanted != are_huge && disable_transparent_huge_pages(!wanted).is_ok() {
+            if wanted != are_huge && os::allow_huge_pages(wanted) {
                 are_huge = wanted;
             }
             purge_if_due(&allocator);
