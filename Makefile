@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint faults upgrade oracle cluster bless verify fix frameworks bench peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint faults upgrade oracle redis-py cluster bless verify fix frameworks bench peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # How many random commands `make oracle` compares in each version of RESP, in a quarter of an hour; `make test` compares
@@ -18,7 +18,7 @@ DENY = $(shell PATH="$$PATH:.venv/deny/bin" command -v cargo-deny)
 # Python modules whose types `make lint` checks, and programs, whose names do not end in .py.
 PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py groups.py listeners.py machine.py network.py nodes.py writers.py) \
 	$(addprefix tests/frameworks/,celery_tasks.py programs.py rq_jobs.py)
-PROGRAMS = $(shell grep -rlI 'env python3' benches scripts)
+PROGRAMS = $(shell grep -rlI 'env python3' benches scripts) tests/redis_py/run
 # How often `make faults` lets nodes come and go; `make test` does it once.
 ROUNDS ?= 10
 
@@ -73,18 +73,21 @@ frameworks: setup ## Tries queues, caches, sessions and other frameworks on thre
 	@[ -n "$${RINGFORT:-}" ] || $(CARGO) build --quiet
 	@tests/frameworks/.venv/bin/python -m pytest --quiet --no-header -p no:cacheprovider tests/frameworks
 
-oracle: setup ## Holds the reply scripts against redis-server, and compares both at length; or against RINGFORT_ORACLE=valkey
+oracle: setup ## Checks the reply scripts against Redis and Valkey, and compares random commands with both at length
 	@RINGFORT_TEST_SERVER=redis scripts/test --only replies
-	@# Random commands meet every text and every number that Valkey writes in another way.
-	@[ -n "$${RINGFORT_ORACLE:-}" ] || RINGFORT_STEPS=$(STEPS) scripts/test --only differential
+	@RINGFORT_TEST_SERVER=valkey scripts/test --only replies
+	@RINGFORT_STEPS=$(STEPS) scripts/test --only differential
 	@RINGFORT_STEPS=$(STEPS) scripts/test --only messages
+
+redis-py: setup build ## Runs redis-py's own tests against three nodes, with the plain and the cluster client
+	@tests/redis_py/run
 
 cluster: setup ## Holds the reply scripts against three nodes, at rest and while their shards move all the time
 	@for servers in cluster moving; do \
 		RINGFORT_TEST_SERVER=$$servers $(CARGO) test --package ringfort --test replies --locked --quiet; \
 	done
 
-bless: setup ## Rewrites expected replies from redis-server, and generated docs; read the diff before you commit it
+bless: setup ## Rewrites expected replies from Redis, and generated docs; read the diff before you commit it
 	@RINGFORT_TEST_SERVER=redis RINGFORT_BLESS=1 scripts/test --only replies
 	@RINGFORT_BLESS=1 scripts/test --only docs
 
@@ -126,4 +129,4 @@ image: ## Builds a container image into dist/
 
 clean: ## Removes builds, the packages of the tests and the data of `make run`
 	rm -rf target dist .venv ringfort-data tests/clients/node/node_modules tests/frameworks/.venv \
-		tests/frameworks/node/node_modules
+		tests/frameworks/node/node_modules tests/redis_py/.venv

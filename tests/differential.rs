@@ -1,5 +1,6 @@
-//! Drives this server and redis-server with the same random commands and compares what they reply, byte for byte: those
-//! of one connection, and those of several that take turns, with transactions and scripts among them.
+//! Sends the same random commands to this server, Redis and Valkey, and compares the replies byte for byte: those of one
+//! connection, and those of several that take turns, with transactions and scripts among them. Each reply must be that of
+//! Redis or that of Valkey. If those two refuse a command with different texts, any error will do.
 //!
 //! `RINGFORT_STEPS` is how many commands each test sends, `RINGFORT_SEED` where the random numbers begin. The keyspace
 //! is emptied every [`EPISODE`] commands; when replies differ, the episode is replayed in ever shorter forms, and the
@@ -10,12 +11,13 @@ mod support;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+use ringfort_protocol::number::{format_double, parse_f64};
 use support::connection::Connection;
 use support::generator::woven::{CONNECTIONS, Turn};
 use support::generator::{Command, Compare, Generator};
 use support::notation;
 use support::reply::{Protocol, Reply};
-use support::server::{Kind, Server};
+use support::server::{Kind, Oracle, Server};
 
 /// Commands between two FLUSHALLs. Short enough for a quick search of the shortest form.
 const EPISODE: usize = 1_000;
@@ -65,28 +67,25 @@ fn compare_with(protocol: Protocol, next: fn(&mut Generator) -> Turn, with_event
     // Events take two more commands for each one.
     let steps = number_from("RINGFORT_STEPS", DEFAULT_STEPS) / if with_events { 4 } else { 1 };
     let seed = number_from("RINGFORT_SEED", 1);
-    let redis = Server::start(Kind::Redis).expect("redis-server starts");
+    let oracles =
+        [Oracle::Redis, Oracle::Valkey].map(|it| Server::start(Kind::Oracle(it)).expect("the oracle starts"));
     let ours = Server::from_environment().expect("the server starts");
-    let connect = |server: &Server| {
-        let connect = |_| server.connect(protocol).expect("the server answers");
-        (0..CONNECTIONS).map(connect).collect()
-    };
-    let listeners = with_events.then(|| [&redis, &ours].map(|server| Listener::new(server, protocol)));
-    let mut pair =
-        Pair { redis: connect(&redis), ours: connect(&ours), queued: Default::default(), listeners };
+    let side = |server| Side::new(server, protocol, with_events);
+    let mut sides = Sides { oracles: oracles.each_ref().map(side), ours: side(&ours) };
 
     let mut generator = Generator::new(seed);
     let mut step = 0;
     while step < steps {
         let episode: Vec<Turn> = (0..EPISODE).map(|_| next(&mut generator)).collect();
-        if let Some(difference) = pair.first_difference(&episode) {
+        if let Some(difference) = sides.first_difference(&episode) {
             let at = step + u64::try_from(difference.index).unwrap_or_default();
-            let shortest = pair.shortest(episode[..=difference.index].to_vec());
-            let difference = pair.first_difference(&shortest).unwrap_or(difference);
+            let shortest = sides.shortest(episode[..=difference.index].to_vec());
+            let difference = sides.first_difference(&shortest).unwrap_or(difference);
             panic!(
-                "replies differ in {protocol:?} with seed {seed} at step {at}. On an empty keyspace:\n\n{}\n  redis: {}\n  ours:  {}\n",
+                "replies differ in {protocol:?} with seed {seed} at step {at}. On an empty keyspace:\n\n{}\n  redis:  {}\n  valkey: {}\n  ours:   {}\n",
                 listing(&shortest),
-                notation::write(&difference.redis),
+                notation::write(&difference.oracles[0]),
+                notation::write(&difference.oracles[1]),
                 notation::write(&difference.ours),
             );
         }
@@ -122,17 +121,20 @@ fn listing(turns: &[Turn]) -> String {
 
 struct Difference {
     index: usize,
-    redis: Reply,
+    oracles: [Reply; 2],
     ours: Reply,
 }
 
-/// Connections to both servers.
-struct Pair {
-    redis: Vec<Connection>,
-    ours: Vec<Connection>,
-    /// How the replies to the commands are compared that each connection has queued.
-    queued: [Vec<Compare>; CONNECTIONS],
-    listeners: Option<[Listener; 2]>,
+/// The connections to one server.
+struct Side {
+    connections: Vec<Connection>,
+    listener: Option<Listener>,
+}
+
+struct Sides {
+    /// Redis and Valkey.
+    oracles: [Side; 2],
+    ours: Side,
 }
 
 /// A connection that listens to keyspace events, and in RESP3 is told which keys change, as clients that cache are.
@@ -194,70 +196,108 @@ impl Listener {
     }
 }
 
-impl Pair {
-    /// Sends commands to both, on empty keyspaces, up to the first one that they answer differently.
-    fn first_difference(&mut self, turns: &[Turn]) -> Option<Difference> {
-        self.queued = Default::default();
-        for connection in self.redis.iter_mut().chain(&mut self.ours) {
-            // A transaction that is left from before ends here.
+impl Side {
+    fn new(server: &Server, protocol: Protocol, with_events: bool) -> Self {
+        let connect = |_| server.connect(protocol).expect("the server answers");
+        let listener = with_events.then(|| Listener::new(server, protocol));
+        Self { connections: (0..CONNECTIONS).map(connect).collect(), listener }
+    }
+
+    /// Ends transactions, and removes the keys and the events of an earlier run.
+    fn reset(&mut self) {
+        for connection in &mut self.connections {
             connection.call(&["DISCARD"]).expect("DISCARD is answered");
             connection.call(&["UNWATCH"]).expect("UNWATCH is answered");
             let flushed = connection.call(&["FLUSHALL"]).expect("FLUSHALL is answered");
             assert_eq!(flushed, Reply::Simple(b"OK".to_vec()), "FLUSHALL");
         }
-        if let Some([of_redis, of_ours]) = &mut self.listeners {
-            // Those of an earlier run.
-            of_redis.heard(&mut self.redis[0]);
-            of_ours.heard(&mut self.ours[0]);
-        }
-        turns.iter().enumerate().find_map(|(index, turn)| {
+        self.heard(0);
+    }
+
+    /// The messages since the last call, if this side listens to any.
+    fn heard(&mut self, connection: usize) -> Heard {
+        let other = &mut self.connections[connection];
+        self.listener.as_mut().map(|listener| listener.heard(other)).unwrap_or_default()
+    }
+
+    fn ask_oracle(&mut self, Turn { connection, command }: &Turn) -> Reply {
+        self.connections[*connection].call(&command.args).expect("the oracle answers")
+    }
+}
+
+impl Sides {
+    /// Sends commands to all servers, on empty keyspaces, up to the first one that ours answers like neither oracle.
+    fn first_difference(&mut self, turns: &[Turn]) -> Option<Difference> {
+        self.oracles.iter_mut().chain([&mut self.ours]).for_each(Side::reset);
+        // How the replies to the commands are compared that each connection has queued.
+        let mut queued: [Vec<Compare>; CONNECTIONS] = Default::default();
+        // The oracles that have refused the same commands as our server, so that they hold the same data.
+        let mut in_step = [true; 2];
+        for (index, turn) in turns.iter().enumerate() {
             let Turn { connection, command } = turn;
-            let mut redis = self.ask_redis(*connection, command);
-            let mut ours = match self.ours[*connection].call(&command.args) {
+            let oracles = self.oracles.each_mut().map(|oracle| oracle.ask_oracle(turn));
+            let ours = match self.ours.connections[*connection].call(&command.args) {
                 Ok(reply) => reply,
                 Err(error) => panic!("no answer: {error}, after:\n\n{}", listing(&turns[..=index])),
             };
-            let are_equal = if redis == Reply::Simple(b"QUEUED".to_vec()) {
-                self.queued[*connection].push(command.compare);
-                ours == redis
-            } else if command.args[0] == b"EXEC" {
-                are_all_equal(std::mem::take(&mut self.queued[*connection]), &mut redis, &mut ours)
-            } else {
-                if command.args[0] == b"DISCARD" {
-                    self.queued[*connection].clear();
-                }
-                are_equal(command.compare, &mut redis, &mut ours)
+            let queue = &mut queued[*connection];
+            let is_equal = |oracle: &Reply, ours: &Reply, compare| {
+                are_equal(compare, &mut oracle.clone(), &mut ours.clone())
             };
-            if are_equal && let Some([of_redis, of_ours]) = &mut self.listeners {
-                let in_redis = of_redis.heard(&mut self.redis[*connection]);
-                let in_ours = of_ours.heard(&mut self.ours[*connection]);
-                // Redis creates a key and leaves it empty, if OVERFLOW FAIL stops BITFIELD.
-                let are_compared = command.args[0] != b"BITFIELD";
-                // When another key expires is for the server to decide. To forget more than is needed does no harm.
-                let is_missing =
-                    |key: &&Vec<u8>| command.args.contains(key) && !in_ours.invalid.contains(*key);
-                let missing: Vec<Reply> =
-                    in_redis.invalid.iter().filter(is_missing).cloned().map(Reply::Bulk).collect();
-                (redis, ours) = match missing.is_empty() {
-                    true => (Reply::Array(in_redis.events), Reply::Array(in_ours.events)),
-                    false => (Reply::Array(missing), Reply::Null),
-                };
-                return (are_compared && redis != ours).then_some(Difference { index, redis, ours });
+            let is_accepted = |oracles: [&Reply; 2], ours: &Reply, compare| {
+                let are_other_errors =
+                    is_error(ours) && oracles.into_iter().all(is_error) && oracles[0] != oracles[1];
+                are_other_errors || oracles.into_iter().any(|oracle| is_equal(oracle, ours, compare))
+            };
+            let is_right = match (&oracles, &ours) {
+                ([Reply::Array(redis), Reply::Array(valkey)], Reply::Array(ours))
+                    if command.args[0] == b"EXEC"
+                        && [redis, valkey, ours].iter().all(|it| it.len() == queue.len()) =>
+                {
+                    for (oracle, in_step) in [redis, valkey].into_iter().zip(&mut in_step) {
+                        *in_step &= oracle.iter().map(is_error).eq(ours.iter().map(is_error));
+                    }
+                    (0..queue.len()).all(|at| is_accepted([&redis[at], &valkey[at]], &ours[at], queue[at]))
+                }
+                _ => is_accepted(oracles.each_ref(), &ours, command.compare),
+            };
+            if ours == Reply::Simple(b"QUEUED".to_vec()) {
+                queue.push(command.compare);
+            } else if command.args[0] == b"EXEC" || command.args[0] == b"DISCARD" {
+                queue.clear();
             }
-            (!are_equal).then_some(Difference { index, redis, ours })
-        })
+            if !is_right {
+                // Once an oracle holds other data, the two may differ from ours for different reasons.
+                let is_conclusive = in_step == [true; 2] || oracles[0] == oracles[1];
+                return is_conclusive.then_some(Difference { index, oracles, ours });
+            }
+            for (oracle, in_step) in oracles.iter().zip(&mut in_step) {
+                *in_step &= is_error(oracle) == is_error(&ours);
+            }
+            if in_step == [false; 2] {
+                return None;
+            }
+            if let Some((oracles, ours)) = self.other_messages(turn) {
+                let is_conclusive = in_step == [true; 2] || oracles[0] == oracles[1];
+                return is_conclusive.then_some(Difference { index, oracles, ours });
+            }
+        }
+        None
     }
 
-    /// Redis does not reset `errno`, so SORT fails for valid numbers if an earlier command had one that was out of
-    /// range. It is then sent again after a command that resets `errno`.
-    fn ask_redis(&mut self, connection: usize, command: &Command) -> Reply {
-        let mut ask = |args: &[Vec<u8>]| self.redis[connection].call(args).expect("redis-server answers");
-        let reply = ask(&command.args);
-        if reply != Reply::Error(b"ERR One or more scores can't be converted into double".to_vec()) {
-            return reply;
-        }
-        ask(&["GEORADIUS_RO", "none", "1.5", "1.5", "1", "m"].map(|word| word.as_bytes().to_vec()));
-        ask(&command.args)
+    /// The events or the missing invalidations of a command, if ours are like those of neither oracle.
+    fn other_messages(&mut self, Turn { connection, command }: &Turn) -> Option<([Reply; 2], Reply)> {
+        let oracles = self.oracles.each_mut().map(|oracle| oracle.heard(*connection));
+        let Heard { events, invalid } = self.ours.heard(*connection);
+        // When another key expires is for the server to decide. To forget more than is needed does no harm.
+        let is_missing = |key: &Vec<u8>| command.args.contains(key) && !invalid.contains(key);
+        let oracles = oracles.map(|oracle| {
+            let missing = oracle.invalid.into_iter().filter(is_missing).map(Reply::Bulk);
+            Reply::Array(oracle.events.into_iter().chain(missing).collect())
+        });
+        let ours = Reply::Array(events);
+        // The oracles create a key and leave it empty, if OVERFLOW FAIL stops BITFIELD.
+        (command.args[0] != b"BITFIELD" && !oracles.contains(&ours)).then_some((oracles, ours))
     }
 
     /// Leaves out ever smaller runs of commands for as long as the replies still differ.
@@ -283,7 +323,7 @@ impl Pair {
 const INTENDED: [&[&[u8]]; 3] = [
     // Redis remembers that a string was changed in place; here its bytes alone tell the encoding.
     &[b"int", b"embstr", b"raw"],
-    // Redis packs small sets, and names small lists so, from 7.2 on (this server says that it has 7.4).
+    // The servers pack small sets and lists up to different sizes.
     &[b"listpack", b"hashtable"],
     &[b"listpack", b"quicklist"],
 ];
@@ -291,26 +331,18 @@ const INTENDED: [&[&[u8]]; 3] = [
 fn is_intended(redis: &Reply, ours: &Reply) -> bool {
     // Errors are texts: where Redis repeats bytes that are no text, each stands for the same sign here.
     if let (Reply::Error(redis), Reply::Error(ours)) = (redis, ours) {
-        // ZRANK and ZREVRANK take WITHSCORE from 7.2 on, so here one argument more is a matter of syntax.
-        let rank = |name| redis == format!("ERR wrong number of arguments for '{name}' command").as_bytes();
-        let newer = ours == b"ERR syntax error" && (rank("zrank") || rank("zrevrank"));
-        return newer || String::from_utf8_lossy(redis) == String::from_utf8_lossy(ours);
+        return String::from_utf8_lossy(redis) == String::from_utf8_lossy(ours);
+    }
+    // SORT reads an empty string, and a number after spaces, as Redis 7.0 does. The oracles refuse both.
+    if *redis == Reply::Error(b"ERR One or more scores can't be converted into double".to_vec()) {
+        return true;
     }
     let (Reply::Bulk(redis), Reply::Bulk(ours)) = (redis, ours) else { return false };
     INTENDED.iter().any(|group| group.contains(&redis.as_slice()) && group.contains(&ours.as_slice()))
 }
 
-/// The replies to EXEC, each compared as that to its command.
-fn are_all_equal(queued: Vec<Compare>, redis: &mut Reply, ours: &mut Reply) -> bool {
-    match (&mut *redis, &mut *ours) {
-        (Reply::Array(redis), Reply::Array(ours))
-            if redis.len() == queued.len() && ours.len() == queued.len() =>
-        {
-            let mut pairs = redis.iter_mut().zip(ours).zip(queued);
-            pairs.all(|((redis, ours), compare)| are_equal(compare, redis, ours))
-        }
-        _ => redis == ours,
-    }
+fn is_error(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(_))
 }
 
 /// Here a score of -0 becomes 0 in sorted sets of any size: in Redis only in small ones, so that it depends on how a
@@ -319,9 +351,27 @@ fn are_equal(compare: Compare, redis: &mut Reply, ours: &mut Reply) -> bool {
     if are_alike(compare, redis, ours) {
         return true;
     }
-    redis.forget_signs_of_zero();
-    ours.forget_signs_of_zero();
+    for reply in [&mut *redis, &mut *ours] {
+        reply.forget_signs_of_zero();
+        forget_last_digits(reply);
+    }
     are_alike(compare, redis, ours)
+}
+
+/// Shortens numbers with many digits. The oracles miss the shortest form of a few, and their ZSCAN writes 17 digits for large
+/// sorted sets.
+fn forget_last_digits(reply: &mut Reply) {
+    let rewritten = |text: &[u8]| {
+        let is_long = text.len() > 16 && text.contains(&b'.') || text.windows(2).any(|pair| pair == b"e+");
+        let number = parse_f64(text).filter(|_| is_long)?;
+        Some(String::from_utf8_lossy(format_double(number).as_bytes()).into_owned())
+    };
+    match reply {
+        Reply::Bulk(text) => *text = rewritten(text).map_or_else(|| text.clone(), String::into_bytes),
+        Reply::Double(text) => *text = rewritten(text.as_bytes()).unwrap_or_else(|| text.clone()),
+        Reply::Array(parts) | Reply::Set(parts) => parts.iter_mut().for_each(forget_last_digits),
+        _ => {}
+    }
 }
 
 fn are_alike(compare: Compare, redis: &mut Reply, ours: &mut Reply) -> bool {

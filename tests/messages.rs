@@ -8,7 +8,7 @@ mod support;
 use support::connection::Connection;
 use support::notation;
 use support::reply::{Protocol, Reply};
-use support::server::{Kind, Server};
+use support::server::{Kind, Oracle, Server};
 
 const CLIENTS: usize = 3;
 const DEFAULT_STEPS: u64 = 5_000;
@@ -104,7 +104,7 @@ fn compare(protocol: Protocol) {
         std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
     };
     let (steps, seed) = (number("RINGFORT_STEPS", DEFAULT_STEPS) / 10, number("RINGFORT_SEED", 1));
-    let redis = Server::start(Kind::Redis).expect("redis-server starts");
+    let redis = Server::start(Kind::Oracle(Oracle::Redis)).expect("redis-server starts");
     let ours = Server::from_environment().expect("the server starts");
     let (mut redis, mut ours) = (Side::new(&redis, protocol), Side::new(&ours, protocol));
     let (mut dice, mut log) = (fastrand::Rng::with_seed(seed), Vec::new());

@@ -1,7 +1,7 @@
 //! Runs the reply scripts in `tests/replies/`, one test a script, each in RESP2 and in RESP3.
 //!
 //! `support/script.rs` tells how a script is written, `support/server.rs` which variables of the environment choose the
-//! server: one node by default, three, three whose shards move all the time, redis-server, or one that runs already.
+//! server: one node by default, three, three whose shards move all the time, Redis, Valkey, or one that runs already.
 //! With `RINGFORT_BLESS=1` the scripts are not checked but written anew from what the server replies; that server must
 //! be an oracle, and what it wrote must be read before it is committed.
 

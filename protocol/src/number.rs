@@ -1,8 +1,8 @@
 //! Numbers as Redis reads and writes them.
 //!
 //! Redis is strict about integers (one text per number, so that a string that looks like an integer can be kept as one)
-//! and follows C about floating point: `strtod` on the way in, `printf` on the way out. `Literal` reads what `strtod`
-//! accepts, also for [`LongDouble`](crate::LongDouble).
+//! and reads floating point numbers like C's `strtod`. `Literal` reads what `strtod` accepts,
+//! also for [`LongDouble`](crate::LongDouble).
 
 /// Reads an integer: decimal digits with a `-` before a negative one; no `+`, no space, no leading zero, no `-0`.
 #[inline]
@@ -49,8 +49,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     Some(if negative { -value } else { value })
 }
 
-/// Writes a double as Redis 7.0 replies with one: C's `%.17g`, which always reads back as the same double. So 3.14
-/// becomes `3.1400000000000001`.
+/// Writes a double as Redis and Valkey do: with the fewest digits that read back as the same double.
 pub fn format_double(value: f64) -> DoubleText {
     let mut text = DoubleText::default();
     if value.is_nan() {
@@ -63,25 +62,25 @@ pub fn format_double(value: f64) -> DoubleText {
     let value = value.abs();
     if value.is_infinite() {
         text.push(b"inf");
-    } else if value < EXACT_INTEGERS && value.trunc() == value {
+    } else if value <= LARGEST_INTEGER && value.trunc() == value {
         text.push(itoa::Buffer::new().format(value as u64).as_bytes());
     } else {
-        let (digits, exponent) = digits17(value);
-        text.lay_out(&digits, exponent);
+        let (digits, exponent) = shortest(value);
+        text.lay_out(itoa::Buffer::new().format(digits).as_bytes(), exponent);
     }
     text
 }
 
-/// Doubles below this (2^53) without a fraction are exact integers.
-const EXACT_INTEGERS: f64 = 9_007_199_254_740_992.0;
+/// Whole numbers up to this (2^62) are written as integers.
+const LARGEST_INTEGER: f64 = 4_611_686_018_427_387_904.0;
 /// Digits that tell every double from its neighbours.
 const DIGITS: usize = 17;
 
 /// The text of a double.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DoubleText {
-    // A sign, 17 digits, a point and `e-308` are the most.
-    bytes: [u8; 24],
+    // A sign, 17 digits and 7 zeros are the most.
+    bytes: [u8; 25],
     len: usize,
 }
 
@@ -96,73 +95,45 @@ impl DoubleText {
         self.len += part.len();
     }
 
-    /// Appends the number `d.ddd * 10^exponent`, the way of `%g`: with an exponent only if the number is below 0.0001
-    /// or has more digits before its point than `digits`.
-    fn lay_out(&mut self, digits: &[u8; DIGITS], exponent: i32) {
-        let significant = digits.iter().rposition(|&digit| digit != b'0').map_or(1, |last| last + 1);
-        let digits = &digits[..significant];
-        match exponent {
-            -4..0 => {
-                self.push(&b"0.000"[..1 + exponent.unsigned_abs() as usize]);
-                self.push(digits);
+    /// Appends the number `digits * 10^exponent`, in scientific notation where Redis uses it.
+    fn lay_out(&mut self, digits: &[u8], exponent: i32) {
+        const ZEROS: &[u8] = b"0000000";
+        let before_point = digits.len() as i32 + exponent;
+        let magnitude = before_point - 1;
+        if (0..=ZEROS.len() as i32).contains(&exponent) {
+            self.push(digits);
+            self.push(&ZEROS[..exponent as usize]);
+        } else if exponent < 0 && (exponent > -7 || magnitude.abs() < 4) {
+            let (whole, fraction) = digits.split_at(before_point.max(0) as usize);
+            self.push(if whole.is_empty() { b"0" } else { whole });
+            self.push(b".");
+            self.push(&ZEROS[..(-before_point).max(0) as usize]);
+            self.push(fraction);
+        } else {
+            self.push(&digits[..1]);
+            if digits.len() > 1 {
+                self.push(b".");
+                self.push(&digits[1..]);
             }
-            0..17 => {
-                let before_point = exponent as usize + 1;
-                if significant <= before_point {
-                    self.push(digits);
-                    self.push(&[b'0'; DIGITS][significant..before_point]);
-                } else {
-                    self.push(&digits[..before_point]);
-                    self.push(b".");
-                    self.push(&digits[before_point..]);
-                }
-            }
-            _ => {
-                self.push(&digits[..1]);
-                if significant > 1 {
-                    self.push(b".");
-                    self.push(&digits[1..]);
-                }
-                self.push(if exponent < 0 { b"e-" } else { b"e+" });
-                let exponent = exponent.unsigned_abs();
-                if exponent < 10 {
-                    self.push(b"0");
-                }
-                self.push(itoa::Buffer::new().format(exponent).as_bytes());
-            }
+            self.push(if magnitude < 0 { b"e-" } else { b"e+" });
+            self.push(itoa::Buffer::new().format(magnitude.unsigned_abs()).as_bytes());
         }
     }
 }
 
-/// The first 17 decimal digits of a positive double, correctly rounded, and the power of ten of the first.
-fn digits17(value: f64) -> ([u8; DIGITS], i32) {
-    const LEAST: u64 = 10u64.pow(DIGITS as u32 - 1);
-    const TEN_LEAST: u64 = 10 * LEAST;
-    if (1e-4..EXACT_INTEGERS).contains(&value) {
-        // Here the binary exponent is at most 0. A mantissa below 2^53 times at most 10^21 fits 123 bits, so this is
-        // exact until it is rounded, once.
-        let bits = value.to_bits();
-        let binary_exponent = (bits >> 52) as i32 - 1075;
-        let mantissa = u128::from(bits & ((1 << 52) - 1) | 1 << 52);
-        let mut exponent = value.log10().floor() as i32;
-        loop {
-            let scaled = mantissa * 10u128.pow((DIGITS as i32 - 1 - exponent).unsigned_abs());
-            let units = shift_right_rounding(scaled, binary_exponent.unsigned_abs()) as u64;
-            // The logarithm may be off by a hair near a power of ten.
-            match units {
-                ..LEAST => exponent -= 1,
-                LEAST..TEN_LEAST => return (decimal_digits(units), exponent),
-                TEN_LEAST.. => exponent += 1,
-            }
-        }
+/// The shortest `digits * 10^exponent` that reads back as a positive, finite double. The digits do not end in 0.
+fn shortest(value: f64) -> (u64, i32) {
+    let mut buffer = zmij::Buffer::new();
+    let text = buffer.format_finite(value);
+    let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let mut digits =
+        whole.bytes().chain(fraction.bytes()).fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'));
+    let mut exponent = exponent.parse::<i32>().expect("an exponent is an integer") - fraction.len() as i32;
+    while digits.is_multiple_of(10) {
+        (digits, exponent) = (digits / 10, exponent + 1);
     }
-    let text = format!("{value:.16e}");
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let mut digits = [b'0'; DIGITS];
-    for (place, digit) in digits.iter_mut().zip(mantissa.bytes().filter(|&byte| byte != b'.')) {
-        *place = digit;
-    }
-    (digits, exponent.parse().unwrap_or(0))
+    (digits, exponent)
 }
 
 /// `value / 2^bits`, rounded to the nearest integer, ties to even. `value` is below 2^126.

@@ -40,7 +40,9 @@ pub(crate) enum Kind {
     Ringfort,
     /// Three nodes; clients talk to one, which owns a third of the keys.
     Cluster,
-    /// The oracle: redis-server, or the server in `.venv/servers` that `RINGFORT_ORACLE` names, as in `valkey`.
+    /// An oracle, from `.venv/servers`.
+    Oracle(Oracle),
+    /// The system's redis-server, an older one with which values are exchanged.
     Redis,
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct Server {
 impl Server {
     /// What the environment asks for: `RINGFORT_TEST_ADDR=host:port` names a running server, else
     /// `RINGFORT_TEST_SERVER` says what to start: `ringfort` (the default), `cluster`, `moving` (a cluster whose shards
-    /// move from node to node all the time) or `redis`, the oracle.
+    /// move from node to node all the time) or an oracle: `redis` or `valkey`.
     pub(crate) fn from_environment() -> Result<Self, String> {
         if let Ok(address) = std::env::var("RINGFORT_TEST_ADDR") {
             let address =
@@ -78,10 +80,11 @@ impl Server {
                 let mover = Mover::start(&cluster.addresses())?;
                 Ok(Self { mover: Some(mover), ..cluster })
             }
-            Ok("redis") => Self::start(Kind::Redis),
-            Ok(other) => {
-                Err(format!("RINGFORT_TEST_SERVER is ringfort, cluster, moving or redis, not {other}"))
-            }
+            Ok("redis") => Self::start(Kind::Oracle(Oracle::Redis)),
+            Ok("valkey") => Self::start(Kind::Oracle(Oracle::Valkey)),
+            Ok(other) => Err(format!(
+                "RINGFORT_TEST_SERVER is ringfort, cluster, moving, redis or valkey, not {other}"
+            )),
         }
     }
 
@@ -309,8 +312,8 @@ impl Drop for Process {
 }
 
 fn command(kind: Kind, port: u16, directory: &Path, peers: &[String]) -> Command {
-    if kind == Kind::Redis {
-        let mut command = Command::new(oracle());
+    if let Some(program) = other_server(kind) {
+        let mut command = Command::new(program);
         command.args([
             "--port",
             &port.to_string(),
@@ -334,9 +337,15 @@ fn command(kind: Kind, port: u16, directory: &Path, peers: &[String]) -> Command
     command
 }
 
-fn oracle() -> PathBuf {
+/// The program of a server that is not of this project. `scripts/setup` installs all of them.
+fn other_server(kind: Kind) -> Option<PathBuf> {
     let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join(".venv/servers");
-    std::env::var_os("RINGFORT_ORACLE").map_or_else(|| "redis-server".into(), |name| servers.join(name))
+    match kind {
+        Kind::Ringfort | Kind::Cluster => None,
+        Kind::Oracle(Oracle::Redis) => Some(servers.join("redis")),
+        Kind::Oracle(Oracle::Valkey) => Some(servers.join("valkey")),
+        Kind::Redis => Some("redis-server".into()),
+    }
 }
 
 fn answers(address: SocketAddr) -> bool {

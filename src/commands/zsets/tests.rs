@@ -169,13 +169,13 @@ fn zadd_logs_itself_and_increments_log_their_result() {
 fn scores_are_kept_and_printed_as_redis_does() {
     let mut bench = Bench::new();
     let scores = [
-        ("3.14", "3.1400000000000001"),
-        ("1e17", "1e+17"),
+        ("3.14", "3.14"),
+        ("1e17", "100000000000000000"),
         ("-0", "0"),
         ("0x10", "16"),
-        ("1e300", "1.0000000000000001e+300"),
+        ("1e300", "1e+300"),
         ("-inf", "-inf"),
-        ("5e-324", "4.9406564584124654e-324"),
+        ("5e-324", "5e-324"),
     ];
     for (score, text) in scores {
         bench.run(&format!("zadd k {score} a"));
