@@ -39,6 +39,33 @@ enum Magnitude {
 }
 
 impl LongDouble {
+    /// The largest finite number.
+    pub const MAX: Self = Self {
+        negative: false,
+        magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: FORMAT.max_exponent },
+    };
+
+    /// The number with the opposite sign.
+    pub const fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+
+    /// Whether the number is not an infinity.
+    pub fn is_finite(self) -> bool {
+        self.finite().is_some()
+    }
+
+    /// Compares by value, so both zeros are equal.
+    pub fn compare(self, other: Self) -> Ordering {
+        let rank = |number: Self| {
+            let size = number.finite().map_or(i128::MAX, |finite| {
+                i128::from(finite.exponent - FORMAT.min_exponent) << 64 | i128::from(finite.mantissa)
+            });
+            if number.negative { -size } else { size }
+        };
+        rank(self).cmp(&rank(other))
+    }
+
     /// Reads a number by the rules of [`parse_f64`](crate::number::parse_f64), with the wider range of this format.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if text.len() > MAX_TEXT {

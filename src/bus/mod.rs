@@ -83,6 +83,11 @@ impl Bus {
         Self { tls, identity, ..self }
     }
 
+    /// Whether `tls-cluster` forbids unencrypted connections to other servers.
+    pub fn requires_tls(&self) -> bool {
+        self.tls == Demand::Yes
+    }
+
     /// Whether no secret was given. Then every process that reaches the bus can use it, so only this machine may reach
     /// it.
     pub fn is_open(&self) -> bool {

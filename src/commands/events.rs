@@ -106,7 +106,12 @@ fn of_key(
             if command.is_none() {
                 return;
             }
-            return tell((if name == "ltrim" { Classes::LIST } else { Classes::STREAM }, name));
+            let class = match name {
+                "ltrim" => Classes::LIST,
+                "expire" | "persist" => Classes::GENERIC,
+                _ => Classes::STREAM,
+            };
+            return tell((class, name));
         }
         By::Miss => {
             return if command.is_some_and(|(command, _)| tells_misses(command)) {
@@ -163,6 +168,8 @@ fn of_command(
         "bitop" => store(Classes::STRING, "set"),
         "incr" | "decr" | "incrby" | "decrby" => one(Classes::STRING, "incrby"),
         "incrbyfloat" => one(Classes::STRING, "incrbyfloat"),
+        "increx" if has_option(args, 2, &["byfloat"]) => store(Classes::STRING, "incrbyfloat"),
+        "increx" => store(Classes::STRING, "incrby"),
         "pfadd" | "pfmerge" => one(Classes::STRING, "pfadd"),
         "lpush" | "lpushx" => one(Classes::LIST, "lpush"),
         "rpush" | "rpushx" => one(Classes::LIST, "rpush"),

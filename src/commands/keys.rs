@@ -2,6 +2,8 @@
 
 use ringfort_protocol::Args;
 
+use super::generic::migrate;
+
 /// One group of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
@@ -25,6 +27,10 @@ pub enum Begin {
     Option(&'static str, &'static [(&'static str, u8)]),
     /// Not among the arguments: the command builds the names from the data of other keys.
     InData,
+    /// At the key argument of MIGRATE, unless the option `KEYS` is given.
+    MigrateKey,
+    /// Behind the option `KEYS` of MIGRATE.
+    MigrateKeys,
 }
 
 /// How keys are found from where the search begins.
@@ -73,10 +79,12 @@ impl KeyFlags {
     pub const DELETE: Self = Self(1 << 7);
     /// It is not a key but is routed like one.
     pub const NOT_KEY: Self = Self(1 << 8);
+    /// The description in `COMMAND INFO` may not find all keys.
+    pub const INCOMPLETE: Self = Self(1 << 9);
     /// Whether it reads or writes depends on other arguments.
     pub const VARIABLE: Self = Self(1 << 10);
 
-    const NAMES: [(Self, &str); 10] = [
+    const NAMES: [(Self, &str); 11] = [
         (Self::RO, "RO"),
         (Self::RW, "RW"),
         (Self::OW, "OW"),
@@ -86,6 +94,7 @@ impl KeyFlags {
         (Self::INSERT, "insert"),
         (Self::DELETE, "delete"),
         (Self::NOT_KEY, "not_key"),
+        (Self::INCOMPLETE, "incomplete"),
         (Self::VARIABLE, "variable_flags"),
     ];
 
@@ -167,6 +176,10 @@ impl KeySpec {
             }
             Begin::Option(word, options) => option(args, word, options)?,
             Begin::InData => return None,
+            Begin::MigrateKey => {
+                migrate::keys_option(args).is_none().then_some(usize::from(migrate::KEY_AT))?
+            }
+            Begin::MigrateKeys => 1 + migrate::keys_option(args)?,
         };
         let (first, last, step) = match self.find {
             Find::Range { last, step } => {

@@ -41,6 +41,7 @@ mod lists;
 mod lolwut;
 pub mod long;
 mod memory;
+mod module;
 pub mod monitor;
 mod operate;
 pub mod parse;
@@ -63,6 +64,7 @@ mod streams;
 mod strings;
 pub mod transactions;
 pub(crate) mod wait;
+pub(crate) mod waitaof;
 mod zsets;
 
 use std::{collections::HashMap, sync::OnceLock};
@@ -448,6 +450,8 @@ pub enum Run {
     Wait,
     /// Waits for replicas of the shards that its arguments name: a node's part of WAIT.
     Replicated,
+    /// By the router of the client's node, as a task that sends the keys to another server.
+    Migrate,
     /// By the router: a script.
     Script(scripting::Script),
     /// By the router: something about the scripts that all nodes know.

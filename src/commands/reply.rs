@@ -4,7 +4,7 @@
 use std::num::NonZeroUsize;
 
 use bytes::Bytes;
-use ringfort_protocol::{Resp, reply};
+use ringfort_protocol::{LongDouble, Resp, reply};
 
 use super::{CommandError, Limits};
 use crate::store::packed::Item;
@@ -283,6 +283,16 @@ impl Reply {
     /// A floating-point number.
     pub fn double(&mut self, value: f64) {
         reply::double(&mut self.bytes, self.resp, value);
+    }
+
+    /// A floating-point number with up to 17 decimals and no exponent.
+    pub fn long_double(&mut self, value: LongDouble) {
+        let mut text = Vec::new();
+        value.format(&mut text);
+        match self.resp {
+            Resp::V2 => self.bulk(&text),
+            Resp::V3 => self.bytes.extend([b",", &text[..], b"\r\n"].concat()),
+        }
     }
 
     /// A text for people, such as INFO's.

@@ -23,7 +23,7 @@ pub(super) struct Options<'a> {
     pub(super) count: usize,
     /// The one slot whose keys are wanted.
     pub(super) slot: Option<u16>,
-    /// Fields are returned without their values.
+    /// Fields are returned without their values, members without their scores.
     pub(super) no_values: bool,
 }
 
@@ -32,6 +32,7 @@ pub(super) struct Options<'a> {
 enum What {
     Elements,
     Fields,
+    Members,
     Keys,
     Slots,
 }
@@ -45,6 +46,11 @@ impl<'a> Options<'a> {
     /// Reads `[MATCH pattern] [COUNT count] [NOVALUES]`.
     pub(super) fn parse_for_fields(args: Args<'a>) -> Result<Self, CommandError> {
         Self::read(args, What::Fields)
+    }
+
+    /// Reads `[MATCH pattern] [COUNT count] [NOSCORES]`.
+    pub(super) fn parse_for_members(args: Args<'a>) -> Result<Self, CommandError> {
+        Self::read(args, What::Members)
     }
 
     /// Reads `[MATCH pattern] [COUNT count] [TYPE type]`.
@@ -65,6 +71,10 @@ impl<'a> Options<'a> {
                 if what != What::Fields {
                     return Err(CommandError::other("ERR NOVALUES option can only be used in HSCAN"));
                 }
+                options.no_values = true;
+                continue;
+            }
+            if what == What::Members && parse::is(option, "NOSCORES") {
                 options.no_values = true;
                 continue;
             }

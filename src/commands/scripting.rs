@@ -276,7 +276,7 @@ pub fn called<'a>(args: Args<'a>, db: u8, rules: Rules) -> Result<Call<'a>, Comm
 }
 
 /// Commands without data that a script may use, by their full names. Others may lock shards, which the script has locked.
-const HARMLESS: [&str; 19] = [
+const HARMLESS: [&str; 20] = [
     "ping",
     "echo",
     "select",
@@ -296,6 +296,7 @@ const HARMLESS: [&str; 19] = [
     "pubsub|shardchannels",
     "pubsub|shardnumsub",
     "cluster|keyslot",
+    "waitaof",
 ];
 
 /// Sections of INFO that look at no data.

@@ -1,6 +1,6 @@
 //! Hides passwords among the arguments of commands, so that no log shows them.
 
-use super::{Command, full_name, parse::is};
+use super::{Command, full_name, generic::migrate, parse::is};
 use crate::config::file::is_secret;
 
 /// The text that replaces a password, as in Redis.
@@ -23,6 +23,10 @@ pub fn redact<A: AsRef<[u8]> + From<Vec<u8>>>(command: &'static Command, args: &
                     pair[1] = REDACTED.to_vec().into();
                 }
             }
+            return;
+        }
+        "migrate" => {
+            migrate::credentials(args).into_iter().for_each(|at| args[at] = REDACTED.to_vec().into());
             return;
         }
         _ => return,

@@ -1,10 +1,11 @@
-//! TIME, ROLE and REPLICAOF.
+//! TIME, ROLE, REPLICAOF and FAILOVER.
 
 use ringfort_protocol::Args;
 
 use super::{
     Command, CommandError, Flags, Group, QUOTED, Run, at_most,
-    parse::{is, within},
+    module::MODULE,
+    parse::{integer, is, within},
     session::{Later, SessionCx},
 };
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
     config::{Plan, SOURCE},
 };
 
-pub(super) const COMMANDS: &[Command] = &[TIME, ROLE, REPLICAOF, SLAVEOF];
+pub(super) const COMMANDS: &[Command] = &[TIME, ROLE, REPLICAOF, SLAVEOF, FAILOVER, MODULE];
 
 const TIME: Command = Command {
     name: "time",
@@ -49,6 +50,17 @@ const REPLICAOF: Command = Command {
 };
 
 const SLAVEOF: Command = Command { name: "slaveof", since: "1.0.0", ..REPLICAOF };
+
+const FAILOVER: Command = Command {
+    name: "failover",
+    summary: "Is refused: `ringfort cluster drain` moves the primary role off a node",
+    group: Group::Server,
+    since: "6.2.0",
+    arity: -1,
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE),
+    run: Run::Session(failover),
+    ..Command::BASE
+};
 
 pub(super) const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE);
 
@@ -107,6 +119,31 @@ fn replicaof(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError>
     cx.later =
         Some(Later::Configure(Plan { of_cluster: [(SOURCE.into(), source)].into(), ..Plan::default() }));
     Ok(())
+}
+
+/// Checks the arguments as Redis does, then refuses: roles belong to shards, so no node has a replica to swap with.
+fn failover(_: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
+    if args.len() == 2 && is(args.at(1), "ABORT") {
+        return Err(CommandError::other("ERR No failover in progress."));
+    }
+    let mut rest = args.iter().skip(1);
+    while let Some(option) = rest.next() {
+        let mut operand = || rest.next().ok_or(CommandError::Syntax);
+        if is(option, "TIMEOUT") {
+            if integer(operand()?)? <= 0 {
+                return Err(CommandError::other("ERR FAILOVER timeout must be greater than 0"));
+            }
+        } else if is(option, "TO") {
+            let (_host, port) = (operand()?, operand()?);
+            integer(port)?;
+        } else if !is(option, "FORCE") {
+            return Err(CommandError::Syntax);
+        }
+    }
+    Err(CommandError::other(
+        "ERR FAILOVER is not supported: every node is the primary of some shards. Use `ringfort cluster drain NODE` to \
+         move all shards off a node, or SHUTDOWN, which hands them over before the node stops",
+    ))
 }
 
 /// The error for a subcommand with arguments that it does not take.

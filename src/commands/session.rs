@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringfort_protocol::Args;
 
-use super::{Command, CommandError, Reply, Run, info::WholeInfo};
+use super::{Command, CommandError, Reply, Run, generic::migrate::Transfer, info::WholeInfo};
 use crate::{
     acl::Edit, clients::Client, config::Plan, env::Now, node::Node, pubsub::Receipt, runtime::stopping::Stop,
 };
@@ -72,6 +72,8 @@ pub enum Later {
         /// The number of the client. The [list](crate::clients::replicas::Replicas) has it.
         client: u64,
     },
+    /// Sends keys to another server: MIGRATE.
+    Transfer(Transfer),
     /// Stops the node: SHUTDOWN. There is no reply: the connection ends.
     Stop(Stop, Option<Saves>),
 }

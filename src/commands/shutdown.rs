@@ -38,13 +38,18 @@ const SHUTDOWN: Command = Command {
 pub const FAILED: CommandError = CommandError::other("ERR Errors trying to SHUTDOWN. Check logs.");
 
 fn shutdown(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    let [mut nosave, mut save, mut now, mut force, mut abort] = [false; 5];
+    let [mut nosave, mut save, mut now, mut force, mut abort, mut hands_over] = [false; 6];
     for option in args.iter().skip(1) {
+        // Valkey's options for stopping without orphaning slots. A graceful stop does that, so they override NOW.
+        if is(option, "SAFE") || is(option, "FAILOVER") {
+            hands_over = true;
+            continue;
+        }
         let names = [("NOSAVE", &mut nosave), ("SAVE", &mut save), ("NOW", &mut now), ("FORCE", &mut force)];
         let known = names.into_iter().chain([("ABORT", &mut abort)]).find(|(name, _)| is(option, name));
         *known.ok_or(CommandError::Syntax)?.1 = true;
     }
-    if (nosave && save) || (abort && (nosave || save || now || force)) {
+    if (nosave && save) || (abort && (nosave || save || now || force || hands_over)) {
         return Err(CommandError::Syntax);
     }
     if abort {
@@ -57,7 +62,7 @@ fn shutdown(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> 
     }
     let saves = save.then(|| Saves { is_whole: cx.client.door == PortKind::Client, is_forced: force });
     *lock(&cx.node.snapshots.saves_at_end) = (save || nosave).then_some(save);
-    cx.later = Some(Later::Stop(if now { Stop::Now } else { Stop::Gracefully }, saves));
+    cx.later = Some(Later::Stop(if now && !hands_over { Stop::Now } else { Stop::Gracefully }, saves));
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::{node::Node, store::Role};
 /// How far a write reached in the log of a shard.
 pub(crate) type WritePosition = (ShardId, Epoch, Offset);
 
-pub(super) const COMMANDS: &[Command] = &[WAIT];
+pub(super) const COMMANDS: &[Command] = &[WAIT, super::waitaof::WAITAOF];
 
 const WAIT: Command = Command {
     name: "wait",

@@ -17,6 +17,7 @@ pub mod listen;
 pub mod loading;
 mod send_queue;
 mod socket;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -170,6 +171,8 @@ pub(crate) struct EventLoop {
     ended: Notify,
     waits: Notify,
     pauses: Notify,
+    /// Idle connections of MIGRATE.
+    targets: Rc<targets::Targets>,
     over_limit: Notify,
     walks: Notify,
     /// Woken when another wait is the next to end.
@@ -252,6 +255,7 @@ impl EventLoop {
             ended: Notify::new(),
             waits: Notify::new(),
             pauses: Notify::new(),
+            targets: Rc::default(),
             over_limit: Notify::new(),
             walks: Notify::new(),
             deadline: Notify::new(),
@@ -570,6 +574,17 @@ impl EventLoop {
                     }
                     Err(why) => Err(CommandError::made(format!("ERR {why}"))),
                 }
+            }
+            Later::Transfer(_) if self.bus.requires_tls() => Err(targets::NO_TLS),
+            Later::Transfer(transfer) => {
+                let replies = self.targets.transfer(transfer).await;
+                return self.with_router(|router| {
+                    router.turn();
+                    match replies {
+                        Ok(replies) => router.complete(origin, replies, LogPositions::new()),
+                        Err(error) => router.fail(origin, &error),
+                    }
+                });
             }
             Later::Stop(stop, saves) => {
                 if self.may_stop(saves).await {

@@ -79,7 +79,7 @@ pub(super) fn body(reply: &[u8]) -> Option<&[u8]> {
     reply.strip_suffix(b"\r\n")?.get(start..).filter(|_| reply.starts_with(b"$"))
 }
 
-fn integer(reply: &[u8]) -> Option<i64> {
+pub(super) fn integer(reply: &[u8]) -> Option<i64> {
     let digits = reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }

@@ -170,6 +170,8 @@ impl Router {
             }
             Run::Replicated => self.await_replicas(request, id, out),
             Run::InShard(ask) => self.answer_in_shard(ask, request, id, out),
+            // It always runs as a task.
+            Run::Migrate => Executed::NotServing,
             Run::Container | Run::Session(_) | Run::Control | Run::Wait | Run::Transaction(_) => {
                 Executed::NotServing
             }

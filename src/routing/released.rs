@@ -31,7 +31,7 @@ use crate::{
             released::{self, APPLY, APPLY_IN_BOUNDS, print},
         },
         scratch::Copied,
-        transactions::shard::SERVED,
+        transactions::{request::Transaction, shard::SERVED},
         wait::UNTIL_REPLICATED,
     },
     store::log,
@@ -45,6 +45,9 @@ const NO_VALUE: &[u8] = b"$-1\r\n";
 
 const LATER: CommandError =
     CommandError::other("ERR this command can be used as soon as all nodes of the cluster run this release");
+
+/// Commands on data that nodes of commit 19bdc3d do not know.
+const NEWER_COMMANDS: [&str; 6] = ["delex", "digest", "increx", "xackdel", "xdelex", "xnack"];
 
 const HALF_DONE: CommandError = CommandError::other(
     "ERR The keys were changed by others at the same time; some of them have been changed by this command, and the others \
@@ -220,6 +223,16 @@ impl Router {
             ),
         };
         if needs_all { Err(LATER) } else { Ok(()) }
+    }
+
+    /// Refuses a transaction over several shards that a node of an earlier release could not parse. Replicas store its
+    /// commands, and a promoted one has to run them.
+    pub(super) fn check_known_to_all(&self, request: &Request<'_>) -> Result<(), CommandError> {
+        if !self.topology.is_upgrading() {
+            return Ok(());
+        }
+        let calls = Transaction::parse(request.args)?.calls;
+        if calls.iter().any(|call| NEWER_COMMANDS.contains(&call.command.name)) { Err(LATER) } else { Ok(()) }
     }
 
     /// Waits for replicas if a node of that release asks for it. Returns whether it does.

@@ -133,6 +133,9 @@ impl Router {
         let Some(place) = place else { return self.place_keyless(request) };
         match &request.command.run {
             Run::External(external) if place != Place::Wait => self.place_external(request, external, place),
+            // It is never forwarded, but clients of the cluster port are redirected to the owner.
+            Run::Migrate if matches!(place, Place::Peer(_)) && request.door == PortKind::Cluster => place,
+            Run::Migrate if place != Place::Wait => Place::Several,
             _ => place,
         }
     }
@@ -195,6 +198,7 @@ impl Router {
             Run::OnShards => OnShards::parse(request.args, self.node.store.shards())
                 .map(|named| named.shards)
                 .unwrap_or_default(),
+            Run::Migrate => return Place::Several,
             Run::Replicated => replicated::shards(request.args, self.node.store.shards()),
             Run::InShard(_) => shard_of(request.args, self.node.store.shards()).into_iter().collect(),
             _ if request.command.spread == Spread::Cursor => return self.place_scan(request),

@@ -33,9 +33,13 @@ impl Router {
             _ if matches!(request.command.run, Run::Replicated) => {
                 self.begin(id, Follows::Parts, replicated::until_replicated);
             }
-            _ if matches!(request.command.run, Run::Atomic) => {
-                self.begin(id, Follows::Nothing, transaction);
+            _ if matches!(request.command.run, Run::Migrate) => {
+                self.begin(id, Follows::Nothing, super::migrate::migrate)
             }
+            _ if matches!(request.command.run, Run::Atomic) => match self.check_known_to_all(request) {
+                Ok(()) => self.begin(id, Follows::Nothing, transaction),
+                Err(error) => self.finish(id, error.into()),
+            },
             Spread::Keys(gather) if gather.is_of_streams() => {
                 let follows = if gather == Gather::Streams { Follows::Parts } else { Follows::Nothing };
                 self.begin(id, follows, move |steps, request| streams::read(steps, request, gather));

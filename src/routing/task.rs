@@ -27,7 +27,7 @@ use super::{
     combine::is_null,
     pending::{Answer, PendingId, State},
 };
-use crate::commands::CommandError;
+use crate::commands::{CommandError, session::Later};
 
 /// Tasks of one loop that may be under way at a time.
 const TASKS_LIMIT: usize = 100_000;
@@ -189,6 +189,13 @@ impl Steps {
             result.downcast().ok().map(|result| *result)
         })
         .await
+    }
+
+    /// Hands work to the event loop, and returns its reply.
+    pub(super) async fn on_loop(&self, later: Later) -> Answer {
+        let number = self.0.asked.borrow_mut().insert(Asked::Open(None));
+        self.with(move |router, task| router.for_later.push((Asker::Task { task, number }, later))).await;
+        self.reply(Number(number)).await
     }
 
     /// Whether there is a reply that was not taken yet.

@@ -575,6 +575,11 @@ impl Session {
     ) -> bool {
         let args = seen.args;
         match command.run {
+            Run::Session(_) if let Some(millis) = commands::waitaof::blocks_for(command, args) => {
+                let hole = self.output.leave_hole(discard, command, 0);
+                self.blocked_on = Some(hole);
+                router.wait_for_aof(Asker::Client { conn: self.key, hole }, millis);
+            }
             Run::Session(handler) => self.run_here(command, handler, args, discard, router),
             Run::Wait => self.wait(command, args, discard, router),
             Run::Transaction(step) => return self.transact(command, step, args, discard, router),
@@ -661,7 +666,7 @@ impl Session {
         // A command that finds further keys may go to any shard, and one for all shards goes to each. No later command
         // may overtake these.
         let finds_keys = match command.run {
-            Run::External(_) | Run::EachShard(_) | Run::Scripts(_) => true,
+            Run::External(_) | Run::EachShard(_) | Run::Scripts(_) | Run::Migrate => true,
             Run::Script(_) => keys.is_empty() || router.may_wander(&request),
             _ => false,
         };

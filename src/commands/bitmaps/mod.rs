@@ -1,8 +1,9 @@
 //! Bitmaps: strings as rows of bits, the most significant bit of each byte first.
 //!
 //! This file has the commands that set, read, count, find and combine bits. [`mod@ones`] counts those of long strings.
-//! [`field`] has BITFIELD: integers at any bit.
+//! [`field`] has BITFIELD: integers at any bit. [`combine`] has the operations of BITOP.
 
+mod combine;
 mod field;
 mod ones;
 
@@ -10,7 +11,7 @@ use std::ops::Range;
 
 use ringfort_protocol::{Args, number::parse_i64};
 
-use self::ones::ones;
+use self::{combine::Operation, ones::ones};
 use super::{
     Command, CommandError, Cx, Done, Flags, Group, KeyFlags, KeySpec, Limits, Run,
     parse::{clamped_range, integer, is},
@@ -103,28 +104,15 @@ const BITCOUNT: Command = Command {
 };
 
 fn bit_count(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
-    let Some(bytes) = string(cx.db.read(cx.keys[0]))? else {
-        // An absent key has no bits, so the range is not even checked.
-        cx.out.int(0);
-        return Ok(Done::Read);
-    };
-    let bits = match args.len() {
-        2 => 0..bytes.len() * 8,
-        4 | 5 => {
-            let (start, stop) = (integer(args.at(2))?, integer(args.at(3))?);
-            if start < 0 && stop < 0 && start > stop {
-                // Redis does not look at the unit then.
-                cx.out.int(0);
-                return Ok(Done::Read);
-            }
-            match Unit::parse(args.get(4))? {
-                Unit::Byte => in_bits(clamped_range(start, stop, bytes.len())),
-                Unit::Bit => clamped_range(start, stop, bytes.len() * 8),
-            }
-        }
-        _ => return Err(CommandError::Syntax),
-    };
-    cx.out.count(count(bytes, bits));
+    if args.len() > 5 {
+        return Err(CommandError::Syntax);
+    }
+    let start = args.get(2).map_or(Ok(0), integer)?;
+    let stop = args.get(3).map_or(Ok(-1), integer)?;
+    let unit = Unit::parse(args.get(4))?;
+    let bytes = string(cx.db.read(cx.keys[0]))?.unwrap_or_default();
+    let is_reversed = start < 0 && stop < 0 && start > stop;
+    cx.out.count(if is_reversed { 0 } else { count(bytes, unit.bits(start, stop, bytes.len())) });
     Ok(Done::Read)
 }
 
@@ -143,10 +131,17 @@ impl Unit {
             Some(_) => Err(CommandError::Syntax),
         }
     }
-}
 
-fn in_bits(bytes: Range<usize>) -> Range<usize> {
-    bytes.start * 8..bytes.end * 8
+    /// The bits from `start` to `stop`, both included, in a string of `len` bytes.
+    fn bits(self, start: i64, stop: i64, len: usize) -> Range<usize> {
+        match self {
+            Self::Byte => {
+                let bytes = clamped_range(start, stop, len);
+                bytes.start * 8..bytes.end * 8
+            }
+            Self::Bit => clamped_range(start, stop, len * 8),
+        }
+    }
 }
 
 /// Number of bits that are set in part of a string.
@@ -184,24 +179,18 @@ fn bit_pos(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         1 => true,
         _ => return Err(CommandError::other("ERR The bit argument must be 1 or 0.")),
     };
+    if args.len() > 6 {
+        return Err(CommandError::Syntax);
+    }
+    let start = args.get(3).map_or(Ok(0), integer)?;
+    let unit = Unit::parse(args.get(5))?;
+    let stop = args.get(4).map_or(Ok(-1), integer)?;
     let Some(bytes) = string(cx.db.read(cx.keys[0]))? else {
-        // An absent key counts as an endless row of zeros, and the range is not even checked.
+        // An absent key counts as an endless row of zeros.
         cx.out.int(if wanted { -1 } else { 0 });
         return Ok(Done::Read);
     };
-    let bits = match args.len() {
-        3 => 0..bytes.len() * 8,
-        4..=6 => {
-            let start = integer(args.at(3))?;
-            let unit = Unit::parse(args.get(5))?;
-            let stop = args.get(4).map_or(Ok(-1), integer)?;
-            match unit {
-                Unit::Byte => in_bits(clamped_range(start, stop, bytes.len())),
-                Unit::Bit => clamped_range(start, stop, bytes.len() * 8),
-            }
-        }
-        _ => return Err(CommandError::Syntax),
-    };
+    let bits = unit.bits(start, stop, bytes.len());
     // Without an explicit end, the string counts as followed by zeros.
     let open = args.len() < 5 && !wanted && !bits.is_empty();
     let end = bits.end;
@@ -250,28 +239,12 @@ const BITOP: Command = Command {
 
 /// Logs the result, as a SET.
 fn bit_op(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
-    let name = args.at(1);
-    let [and, or, xor, not] = ["AND", "OR", "XOR", "NOT"].map(|word| is(name, word));
-    if !(and || or || xor || not) {
-        return Err(CommandError::Syntax);
-    }
     let (target, sources) = cx.keys.split_first().ok_or(CommandError::Syntax)?;
-    if not && sources.len() != 1 {
-        return Err(CommandError::other("ERR BITOP NOT must be called with a single source key."));
-    }
+    let operation = Operation::parse(args.at(1), sources.len())?;
     let read = |&key| Ok(string(cx.db.read(key))?.unwrap_or_default());
     let sources = sources.iter().map(read).collect::<Result<Vec<_>, CommandError>>()?;
-    let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
-    let result = if and {
-        combined(&sources, len, |all, one| all & one)
-    } else if or {
-        combined(&sources, len, |all, one| all | one)
-    } else if xor {
-        combined(&sources, len, |all, one| all ^ one)
-    } else {
-        // NOT has exactly one source.
-        sources.concat().iter().map(|byte| !byte).collect()
-    };
+    let result = operation.apply(&sources);
+    let len = result.len();
     let mut entry = cx.db.edit(*target);
     cx.out.count(len);
     if len == 0 {
@@ -284,23 +257,6 @@ fn bit_op(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     entry.log(&[b"SET", target.bytes, &result]);
     entry.put_bytes(result, None);
     Ok(Done::Logged)
-}
-
-/// Combines strings byte by byte. Zeros follow the shorter ones.
-fn combined(sources: &[&[u8]], len: usize, combine: impl Fn(u8, u8) -> u8) -> Vec<u8> {
-    let Some((first, others)) = sources.split_first() else {
-        return Vec::new();
-    };
-    let mut result = Vec::with_capacity(len);
-    result.extend_from_slice(first);
-    result.resize(len, 0);
-    for other in others {
-        let (head, tail) = result.split_at_mut(other.len());
-        let pairs = head.iter_mut().zip(*other);
-        pairs.for_each(|(all, one)| *all = combine(*all, *one));
-        tail.iter_mut().for_each(|all| *all = combine(*all, 0));
-    }
-    result
 }
 
 #[cfg(test)]

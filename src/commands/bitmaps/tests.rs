@@ -53,8 +53,8 @@ fn bits_that_cannot_be_are_refused() {
     for command in [
         "setbit l 0 1",
         "getbit l 0",
-        "bitcount l x",
-        "bitpos l 0 x",
+        "bitcount l 0",
+        "bitpos l 0 0",
         "bitfield l get u8 0",
         "bitfield l set u8 0 1",
         "bitop and k l",
@@ -108,9 +108,9 @@ fn bits_are_counted_as_one_by_one() {
     let some: i64 = (8..160).map(bit).sum();
     assert_eq!(bench.run("bitcount k 1 -2 byte"), format!(":{some} "));
     assert_eq!(bench.run("bitcount k -30 -40"), ":0 ");
-    assert_eq!(bench.run("bitcount k -1 -2 foo"), ":0 ");
-    assert_eq!(bench.run("bitcount no x y z"), ":0 ");
-    for command in ["bitcount k 1", "bitcount k 1 2 foo", "bitcount k 1 2 bit 3"] {
+    assert_eq!(bench.run("bitcount k -1 -2 foo"), SYNTAX);
+    assert_eq!(bench.run("bitcount no x y z"), NOT_INTEGER);
+    for command in ["bitcount k 1 2 foo", "bitcount k 1 2 bit 3"] {
         assert_eq!(bench.run(command), SYNTAX, "{command}");
     }
     assert_eq!(bench.run("bitcount k 1 x foo"), NOT_INTEGER);
@@ -150,7 +150,7 @@ fn zeros_follow_a_string_whose_end_is_not_named() {
         ("bitpos k 0 2", ":-1 "),
         ("bitpos no 0", ":0 "),
         ("bitpos no 1", ":-1 "),
-        ("bitpos no 0 x", ":0 "),
+        ("bitpos no 0 x", NOT_INTEGER),
         ("bitpos k 2", "-ERR The bit argument must be 1 or 0. "),
         ("bitpos k x", NOT_INTEGER),
         ("bitpos k 1 1 x foo", SYNTAX),

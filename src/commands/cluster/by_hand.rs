@@ -25,6 +25,12 @@ pub(super) const DELSLOTSRANGE: Command = refused("delslotsrange", "7.0.0", -4, 
 pub(super) const FLUSHSLOTS: Command = refused("flushslots", "3.0.0", 2, |_, _| slots());
 pub(super) const SETSLOT: Command = refused("setslot", "3.0.0", -4, |_, _| slots());
 
+pub(super) const MIGRATION: Command = refused("migration", "8.4.0", -4, |_, _| slots());
+pub(super) const MIGRATESLOTS: Command = refused("migrateslots", "9.0.0", -4, |_, _| slots());
+pub(super) const CANCELSLOTMIGRATIONS: Command = refused("cancelslotmigrations", "9.0.0", 2, |_, _| slots());
+pub(super) const GETSLOTMIGRATIONS: Command = refused("getslotmigrations", "9.0.0", 2, |_, _| slots());
+pub(super) const SYNCSLOTS: Command = refused("syncslots", "8.4.0", -3, |_, _| slots());
+
 pub(super) const BUMPEPOCH: Command = refused("bumpepoch", "3.0.0", 2, |_, _| epochs());
 pub(super) const SET_CONFIG_EPOCH: Command = refused("set-config-epoch", "3.0.0", 3, |_, _| epochs());
 

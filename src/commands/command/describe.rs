@@ -1,7 +1,7 @@
 //! Writes the descriptions of a command for COMMAND INFO and COMMAND DOCS.
 
 use super::{
-    super::{Begin, Command, Find, Flags, KeySpec, Reply},
+    super::{Begin, Command, Find, Flags, KeySpec, Reply, generic::migrate},
     Named,
     facts::{replaced, tips},
 };
@@ -44,7 +44,7 @@ fn flags(command: &Command) -> impl Iterator<Item = &'static str> + Clone {
 /// The index of the first key and of the last one, and the distance between keys, for clients that do not know key
 /// specifications. Keys at variable places are left out. Several specifications must follow each other without a gap.
 fn fixed_keys(specs: &[KeySpec]) -> (i64, i64, i64) {
-    let fixed = |spec: &KeySpec| match (spec.begin, spec.find) {
+    let fixed = |spec: &KeySpec| match (described(spec.begin), spec.find) {
         (Begin::Index(index), Find::Range { last, step }) => {
             let (first, last) = (i64::from(index), i64::from(last));
             Some((first, if last >= 0 { first + last } else { last }, i64::from(step)))
@@ -68,13 +68,22 @@ fn fixed_keys(specs: &[KeySpec]) -> (i64, i64, i64) {
     (first, last, 1)
 }
 
+/// How Redis describes the start of a search. For MIGRATE, that only approximates where the keys are.
+fn described(begin: Begin) -> Begin {
+    match begin {
+        Begin::MigrateKey => Begin::Index(migrate::KEY_AT),
+        Begin::MigrateKeys => Begin::Keyword("KEYS", -2),
+        other => other,
+    }
+}
+
 fn key_spec(out: &mut Reply, spec: &KeySpec) {
     out.map(3);
     out.bulk(b"flags");
     out.set(spec.flags.names().count());
     spec.flags.names().for_each(|flag| out.simple(flag));
     out.bulk(b"begin_search");
-    match spec.begin {
+    match described(spec.begin) {
         Begin::Index(index) => {
             search(out, "index", 1);
             number(out, "index", index.into());
@@ -85,7 +94,7 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
             out.bulk(word.as_bytes());
             number(out, "startfrom", from.into());
         }
-        Begin::Option(..) | Begin::InData => search(out, "unknown", 0),
+        _ => search(out, "unknown", 0),
     }
     out.bulk(b"find_keys");
     if is_unknown(spec) {

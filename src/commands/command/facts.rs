@@ -53,6 +53,8 @@ const TIPS: &[(&str, &[&str])] = &[
     ("memory|purge", &["request_policy:all_shards", "response_policy:all_succeeded"]),
     ("memory|stats", &[RANDOM, "request_policy:all_shards", "response_policy:special"]),
     ("mget", &["request_policy:multi_shard"]),
+    ("migrate", &[RANDOM]),
+    ("module|list", &[ANY_ORDER]),
     ("mset", &["request_policy:multi_shard", "response_policy:all_succeeded"]),
     ("msetnx", &["request_policy:multi_shard", "response_policy:agg_min"]),
     ("object|encoding", &[RANDOM]),
@@ -78,6 +80,7 @@ const TIPS: &[(&str, &[&str])] = &[
     ("ttl", &[RANDOM]),
     ("unlink", &["request_policy:multi_shard", "response_policy:agg_sum"]),
     ("wait", &["request_policy:all_shards", "response_policy:agg_min"]),
+    ("waitaof", &["request_policy:all_shards", "response_policy:agg_min"]),
     ("zrandmember", &[RANDOM]),
     ("zscan", &[RANDOM]),
 ];

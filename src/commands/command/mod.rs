@@ -243,7 +243,7 @@ fn keys_of(args: Args<'_>) -> Result<Vec<(usize, KeyFlags)>, CommandError> {
     Ok(keys)
 }
 
-/// What SET and BITFIELD do to their key, which depends on their other arguments.
+/// What SET, DELEX and BITFIELD do to their key, which depends on their other arguments.
 pub(super) fn settled(command: &Command, args: Args<'_>, flags: KeyFlags) -> KeyFlags {
     const READS: KeyFlags = KeyFlags::RO.and(KeyFlags::ACCESS);
     const OVERWRITES: KeyFlags = KeyFlags::OW.and(KeyFlags::UPDATE);
@@ -257,6 +257,8 @@ pub(super) fn settled(command: &Command, args: Args<'_>, flags: KeyFlags) -> Key
                 OVERWRITES
             }
         }
+        "delex" if args.len() > 2 => KeyFlags::RW.and(KeyFlags::DELETE),
+        "delex" => KeyFlags::RM.and(KeyFlags::DELETE),
         "bitfield" => {
             if has("SET", 2) || has("INCRBY", 2) {
                 CHANGES

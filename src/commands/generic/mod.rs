@@ -10,6 +10,7 @@
 //! | [`databases`] | KEYS, RANDOMKEY, DBSIZE, FLUSHDB, FLUSHALL, SWAPDB |
 //! | [`object`] | OBJECT |
 //! | [`dump`] | DUMP, RESTORE, RESTORE-ASKING |
+//! | [`migrate`] | MIGRATE |
 //! | [`sort`] | SORT and SORT_RO, with the [patterns](pattern) by which they find further keys |
 //! | [`awaited`] | internal: the steps of blocking commands whose keys live on several nodes |
 //! | [`carry`] | internal: values on their way between nodes |
@@ -22,6 +23,7 @@ mod clusterscan;
 mod databases;
 mod dump;
 mod expire;
+pub(crate) mod migrate;
 mod object;
 pub(crate) mod on_shards;
 mod pattern;
@@ -64,6 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
     dump::DUMP,
     dump::RESTORE,
     dump::RESTORE_ASKING,
+    migrate::MIGRATE,
     sort::SORT,
     sort::SORT_RO,
 ];

@@ -1,17 +1,20 @@
-//! The shape of a search: a circle or a box on the globe, and the cells of the grid that cover it.
+//! The shape of a search: a circle, a box or a polygon on the globe, and the cells of the grid that cover it.
 //!
 //! The arithmetic follows Redis operation by operation. So searches find the same members in the same order, and
 //! distances are equal to the last bit.
 
-use super::hash::{Area, Cell, Position, STEPS};
+use super::{
+    hash::{Area, Cell, Position, STEPS},
+    polygon::Polygon,
+};
 
 /// The mean radius of the earth in meters.
-const EARTH: f64 = 6_372_797.560_856;
+pub(super) const EARTH: f64 = 6_372_797.560_856;
 
 /// Half the length of the equator in meters, in the projection of web maps.
 const HALF_EQUATOR: f64 = 20_037_726.37;
 
-const RADIANS: f64 = std::f64::consts::PI / 180.0;
+pub(super) const RADIANS: f64 = std::f64::consts::PI / 180.0;
 
 /// The distance between two positions along the surface, in meters.
 pub(super) fn distance(from: Position, to: Position) -> f64 {
@@ -23,16 +26,18 @@ pub(super) fn distance(from: Position, to: Position) -> f64 {
 }
 
 /// The form and size of the searched area, in the unit of the query.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Extent {
     /// All positions up to this distance.
     Circle { radius: f64 },
     /// A box whose sides run along meridians and parallels.
     Box { width: f64, height: f64 },
+    /// A polygon. Its unit is always the meter.
+    Polygon(Polygon),
 }
 
 /// The searched area.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Shape {
     pub(super) centre: Position,
     pub(super) extent: Extent,
@@ -55,6 +60,9 @@ impl Shape {
                 let beyond =
                     is_beyond(across, width * self.unit / 2.0) || is_beyond(up, height * self.unit / 2.0);
                 (!beyond).then(|| distance(self.centre, position))
+            }
+            Extent::Polygon(ref polygon) => {
+                polygon.contains(position).then(|| distance(self.centre, position))
             }
         }
     }
@@ -85,7 +93,10 @@ impl Shape {
         let mut cells: Vec<Cell> = std::iter::once(centre).chain(around).collect();
         // In a grid of two columns, the neighbours on both sides are the same cell.
         cells.dedup();
-        cells
+        match &self.extent {
+            Extent::Polygon(polygon) => polygon.covering(cells, step),
+            Extent::Circle { .. } | Extent::Box { .. } => cells,
+        }
     }
 
     /// The number of steps of a grid in which nine cells usually cover the area.
@@ -95,6 +106,7 @@ impl Shape {
             Extent::Box { width, height } => {
                 ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt()
             }
+            Extent::Polygon(ref polygon) => polygon.radius(self.centre),
         };
         let mut range = radius * self.unit;
         if range == 0.0 {
@@ -115,6 +127,7 @@ impl Shape {
         let (width, height) = match self.extent {
             Extent::Circle { radius } => (radius, radius),
             Extent::Box { width, height } => (width / 2.0, height / 2.0),
+            Extent::Polygon(ref polygon) => return polygon.bounds,
         };
         let (width, height) = (self.unit * width, self.unit * height);
         let Position { longitude, latitude } = self.centre;
@@ -137,11 +150,12 @@ fn is_beyond(distance: f64, bound: f64) -> bool {
 }
 
 /// The box around the searched area, in degrees.
-struct Bounds {
-    west: f64,
-    east: f64,
-    south: f64,
-    north: f64,
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    pub(super) west: f64,
+    pub(super) east: f64,
+    pub(super) south: f64,
+    pub(super) north: f64,
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@
 
 mod area;
 mod hash;
+mod polygon;
 mod query;
 mod read;
 mod search;
 #[cfg(test)]
 mod tests;
 
-use ringfort_protocol::{Args, LongDouble, OwnedArgs, Resp};
+use ringfort_protocol::{Args, LongDouble, OwnedArgs};
 
 use self::hash::{Cell, LATITUDE, LONGITUDE, Position, STEPS};
 use super::{
@@ -116,16 +117,6 @@ fn reply_distance(out: &mut Reply, distance: f64) {
 
 fn reply_position(out: &mut Reply, position: Position) {
     out.array(2);
-    for degrees in [position.longitude, position.latitude] {
-        let mut text = Vec::new();
-        LongDouble::from(degrees).format(&mut text);
-        match out.resp {
-            Resp::V2 => out.bulk(&text),
-            Resp::V3 => {
-                out.bytes.push(b',');
-                out.bytes.extend_from_slice(&text);
-                out.bytes.extend_from_slice(b"\r\n");
-            }
-        }
-    }
+    out.long_double(LongDouble::from(position.longitude));
+    out.long_double(LongDouble::from(position.latitude));
 }

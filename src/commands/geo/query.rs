@@ -8,6 +8,7 @@ use ringfort_protocol::Args;
 use super::{
     area::{Extent, Shape},
     hash::{Cell, Position},
+    polygon::Polygon,
     position, unit,
 };
 use crate::{
@@ -32,7 +33,7 @@ pub(super) enum Syntax {
 }
 
 /// A parsed search.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Query<'a> {
     /// The searched area; `None` if there is no sorted set.
     pub(super) shape: Option<Shape>,
@@ -62,6 +63,8 @@ pub(super) enum Order {
 struct Parts {
     centre: Option<Centre>,
     size: Option<(Extent, f64)>,
+    /// A polygon replaces both centre and size.
+    polygon: Option<Polygon>,
 }
 
 /// Where the centre of a shape comes from.
@@ -104,7 +107,11 @@ pub(super) fn parse<'a>(
         (Some(Centre::Point(centre) | Centre::Member(Some(centre))), Some((extent, unit))) => {
             Some(Shape { centre, extent, unit })
         }
-        _ => None,
+        _ => parts.polygon.map(|polygon| Shape {
+            centre: polygon.centre(),
+            extent: Extent::Polygon(polygon),
+            unit: 1.0,
+        }),
     };
     Ok(query)
 }
@@ -122,6 +129,7 @@ impl<'a> Query<'a> {
         let mut rest = options;
         while let Some(word) = rest.get(0) {
             let has = |values: usize| rest.len() > values;
+            let takes_part = searches && parts.polygon.is_none();
             let taken = if is(word, "withdist") {
                 self.with_distance = true;
                 1
@@ -150,18 +158,28 @@ impl<'a> Query<'a> {
             } else if syntax == Syntax::SearchStore && is(word, "storedist") {
                 self.store_distances = true;
                 1
-            } else if searches && is(word, "frommember") && has(1) && !parts.is_at_a_point() {
+            } else if takes_part && is(word, "frommember") && has(1) && !parts.is_at_a_point() {
                 parts.centre = Some(Centre::Member(member(zset, rest.at(1))?));
                 2
-            } else if searches && is(word, "fromlonlat") && has(2) && !parts.is_at_a_member() {
+            } else if takes_part && is(word, "fromlonlat") && has(2) && !parts.is_at_a_member() {
                 parts.centre = Some(Centre::Point(position(rest.at(1), rest.at(2))?));
                 3
-            } else if searches && is(word, "byradius") && has(2) && !parts.is_a_box() {
+            } else if takes_part && is(word, "byradius") && has(2) && !parts.is_a_box() {
                 parts.size = Some(circle(rest.at(1), rest.at(2))?);
                 3
-            } else if searches && is(word, "bybox") && has(3) && !parts.is_a_circle() {
+            } else if takes_part && is(word, "bybox") && has(3) && !parts.is_a_circle() {
                 parts.size = Some(rectangle(rest.at(1), rest.at(2), rest.at(3))?);
                 4
+            } else if searches
+                && is(word, "bypolygon")
+                && has(2)
+                && parts.centre.is_none()
+                && parts.size.is_none()
+            {
+                let vertices = vertices(rest.at(1), rest.slice(2..))?;
+                let taken = 2 + 2 * vertices.len();
+                parts.polygon = Some(Polygon::new(vertices));
+                taken
             } else {
                 return Err(CommandError::Syntax);
             };
@@ -182,14 +200,14 @@ impl<'a> Query<'a> {
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
-        let searches = matches!(syntax, Syntax::Search | Syntax::SearchStore);
+        let needs_parts = matches!(syntax, Syntax::Search | Syntax::SearchStore) && parts.polygon.is_none();
         let name = String::from_utf8_lossy(name);
-        if searches && parts.centre.is_none() {
+        if needs_parts && parts.centre.is_none() {
             return Err(CommandError::made(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             )));
         }
-        if searches && parts.size.is_none() {
+        if needs_parts && parts.size.is_none() {
             return Err(CommandError::made(format!(
                 "ERR exactly one of BYRADIUS and BYBOX can be specified for {name}"
             )));
@@ -243,6 +261,15 @@ fn circle(radius: &[u8], name: &[u8]) -> Result<(Extent, f64), CommandError> {
         return Err(CommandError::other("ERR radius cannot be negative"));
     }
     Ok((Extent::Circle { radius }, unit(name)?))
+}
+
+/// Reads `count` pairs of longitude and latitude from the start of `rest`.
+fn vertices(count: &[u8], rest: Args<'_>) -> Result<Vec<Position>, CommandError> {
+    let count = parse::integer(count).ok().and_then(|count| i32::try_from(count).ok());
+    let count = count.ok_or(CommandError::other("ERR invalid number of vertices"))?;
+    let count = usize::try_from(count).ok().filter(|count| (3..=rest.len() / 2).contains(count));
+    let count = count.ok_or(CommandError::other("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+    (0..count).map(|vertex| position(rest.at(2 * vertex), rest.at(2 * vertex + 1))).collect()
 }
 
 fn rectangle(width: &[u8], height: &[u8], name: &[u8]) -> Result<(Extent, f64), CommandError> {

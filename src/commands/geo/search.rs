@@ -66,7 +66,7 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
 
 pub(super) const GEOSEARCH: Command = Command {
     name: "geosearch",
-    summary: "Finds members within a circle or a box",
+    summary: "Finds members within a circle, a box or a polygon",
     since: "6.2.0",
     complexity: SEARCH_COMPLEXITY,
     arity: -7,
@@ -76,7 +76,7 @@ pub(super) const GEOSEARCH: Command = Command {
 
 pub(super) const GEOSEARCHSTORE: Command = Command {
     name: "geosearchstore",
-    summary: "Stores the members within a circle or a box at another key",
+    summary: "Stores the members within a circle, a box or a polygon at another key",
     arity: -8,
     flags: Flags::WRITE.and(Flags::DENYOOM),
     keys: &[KeySpec::at(1, DESTINATION), KeySpec::at(2, SOURCE)],
@@ -88,8 +88,8 @@ fn search(cx: &mut Cx<'_>, args: Args<'_>, syntax: Syntax) -> Result<Done, Comma
     let source = cx.keys[usize::from(syntax == Syntax::SearchStore)];
     let zset = zset_of(cx.db.read(source))?;
     let query = query::parse(args, syntax, zset)?;
-    let points = match (zset, query.shape) {
-        (Some(zset), Some(shape)) => Points::find(zset, &shape, &query),
+    let points = match (zset, &query.shape) {
+        (Some(zset), Some(shape)) => Points::find(zset, shape, &query),
         _ => Points::default(),
     };
     let Some(destination) = query.store else {

@@ -3,11 +3,11 @@
 //! As with keys, a deadline is stored and logged in Unix milliseconds, whatever unit the command uses, and a deadline
 //! that has passed removes the field at once. A command logs one effect for all its fields.
 
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{
     edit,
-    fields::{Fields, MISCOUNTED, log_fields},
+    fields::{Fields, MISCOUNTED, log_fields, with_options_first},
     hash_limits, hash_of, open,
 };
 use crate::commands::{
@@ -119,7 +119,8 @@ fn set_deadlines(
     unit: Expiry,
     name: &'static str,
 ) -> Result<Done, CommandError> {
-    let fields = Fields::find(args, 3);
+    let reordered = with_options_first(args, 3, 1);
+    let fields = Fields::find(reordered.as_ref().map_or(args, OwnedArgs::as_args), 3);
     let conditions = Conditions::parse(fields.options)?;
     let names = fields.counted(1)?;
     let now = cx.db.now;

@@ -1,18 +1,35 @@
 //! Commands that read or write fields together with their deadlines, and the parser of `FIELDS numfields field …`.
 
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{edit, hash_limits, hash_of, open};
 use crate::{
     commands::{
         Command, CommandError, Cx, Done, Flags, Group, KeyFlags, KeySpec, Reply, Run,
-        parse::{Expiry, NewDeadline, integer, is},
+        parse::{Expiry, NewDeadline, integer, is, positive},
     },
     store::{
         Edit,
         objects::hash::{FieldExpiry, HashRef},
     },
 };
+
+/// The options that may also follow the fields.
+const TRAILING_OPTIONS: [&str; 12] =
+    ["NX", "XX", "GT", "LT", "FNX", "FXX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST"];
+
+/// Moves options that follow the fields, which Redis allows, in front of `FIELDS`; `None` if there are none. Options
+/// begin at argument `from`, and each field takes `parts` arguments.
+pub(super) fn with_options_first(args: Args<'_>, from: usize, parts: usize) -> Option<OwnedArgs> {
+    let fields = Fields::find(args, from);
+    let len = positive(fields.number?).ok()?.checked_mul(parts)?;
+    let next = fields.rest.get(len)?;
+    TRAILING_OPTIONS.iter().any(|option| is(next, option)).then(|| {
+        let start = from + fields.options.len();
+        let end = start + 2 + len;
+        [0..start, end..args.len(), start..end].into_iter().flatten().map(|at| args.at(at)).collect()
+    })
+}
 
 /// The last arguments of a command: options, `FIELDS`, the number of fields, and the fields.
 #[derive(Clone, Copy)]
@@ -136,7 +153,8 @@ fn log_removal(entry: &mut Edit<'_, '_>, removed: &[&[u8]]) -> Done {
 }
 
 fn get_with(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
-    let fields = Fields::find(args, 2);
+    let reordered = with_options_first(args, 2, 1);
+    let fields = Fields::find(reordered.as_ref().map_or(args, OwnedArgs::as_args), 2);
     let deadline = NewDeadline::of_reading(fields.options)?;
     let names = fields.counted(1)?;
     let now = cx.db.now;
@@ -211,7 +229,8 @@ impl Conditions {
 }
 
 fn set_with(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
-    let fields = Fields::find(args, 2);
+    let reordered = with_options_first(args, 2, 2);
+    let fields = Fields::find(reordered.as_ref().map_or(args, OwnedArgs::as_args), 2);
     let (mut deadline, mut conditions) = (NewDeadline::Never, Conditions::default());
     let mut options = fields.options.iter();
     while let Some(option) = options.next() {

@@ -1,8 +1,11 @@
 //! Strings: commands that read a whole string, and helpers for the other files of the family.
 //!
 //! [`set`] sets a string, [`several`] sets many at once, [`number`] treats them as numbers, [`range`] reads and writes
-//! parts of them, and [`lcs`] compares two. Commands on single bits are in [`super::bitmaps`].
+//! parts of them, and [`lcs`] compares two. [`compare`] has the conditions on a value or its digest, and [`increx`] has
+//! bounded counters. Commands on single bits are in [`super::bitmaps`].
 
+mod compare;
+mod increx;
 mod lcs;
 mod number;
 mod range;
@@ -21,7 +24,9 @@ pub(super) const COMMANDS: &[Command] = &[
     range::APPEND,
     number::DECR,
     number::DECRBY,
+    compare::DELEX,
     DELIFEQ,
+    compare::DIGEST,
     GET,
     GETDEL,
     GETEX,
@@ -30,6 +35,7 @@ pub(super) const COMMANDS: &[Command] = &[
     number::INCR,
     number::INCRBY,
     number::INCRBYFLOAT,
+    increx::INCREX,
     lcs::LCS,
     MGET,
     several::MSET,

@@ -5,7 +5,7 @@
 
 use ringfort_protocol::Args;
 
-use super::{reply_string, string};
+use super::{compare::Comparison, reply_string, string};
 use crate::{
     commands::{
         Command, CommandError, Cx, Done, Flags, Group, KeyFlags, KeySpec, Run,
@@ -45,12 +45,12 @@ pub(super) enum Condition<'a> {
     Always,
     IfAbsent,
     IfPresent,
-    IfEqual(&'a [u8]),
+    Compares(Comparison, &'a [u8]),
 }
 
 impl<'a> Options<'a> {
     pub(super) fn parse(options: Args<'a>) -> Result<Self, CommandError> {
-        use Condition::{Always, IfAbsent, IfEqual, IfPresent};
+        use Condition::{Always, Compares, IfAbsent, IfPresent};
         let (mut condition, mut deadline, mut get) = (Always, NewDeadline::Never, false);
         let mut options = options.iter();
         while let Some(option) = options.next() {
@@ -60,8 +60,10 @@ impl<'a> Options<'a> {
                 condition = IfAbsent;
             } else if is(option, "XX") && matches!(condition, Always | IfPresent) {
                 condition = IfPresent;
-            } else if is(option, "IFEQ") && condition == Always {
-                condition = IfEqual(options.next().ok_or(CommandError::Syntax)?);
+            } else if let Some(comparison) = Comparison::from_option(option)
+                && (condition == Always || matches!(condition, Compares(before, _) if before == comparison))
+            {
+                condition = Compares(comparison, options.next().ok_or(CommandError::Syntax)?);
             } else if is(option, "GET") {
                 get = true;
             } else if is(option, "KEEPTTL") && !matches!(deadline, NewDeadline::At(..)) {
@@ -87,7 +89,7 @@ fn set_with(cx: &mut Cx<'_>, args: Args<'_>, options: Options<'_>) -> Result<Don
         Condition::Always => true,
         Condition::IfAbsent => old.is_none(),
         Condition::IfPresent => old.is_some(),
-        Condition::IfEqual(expected) => string(old)? == Some(expected),
+        Condition::Compares(comparison, operand) => comparison.holds(string(old)?, operand)?,
     };
     if !holds {
         if !options.get {
@@ -293,7 +295,7 @@ mod tests {
             "xx nx",
             "nx ifeq old",
             "ifeq old xx",
-            "ifeq old ifeq old",
+            "ifeq old ifne old",
             "ifeq",
             "ex",
             "ex 1 px 1",

@@ -111,6 +111,8 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sources that have the member.
+    Count,
 }
 
 impl Aggregate {
@@ -119,13 +121,14 @@ impl Aggregate {
             () if parse::is(word, "sum") => Ok(Self::Sum),
             () if parse::is(word, "min") => Ok(Self::Min),
             () if parse::is(word, "max") => Ok(Self::Max),
+            () if parse::is(word, "count") => Ok(Self::Count),
             () => Err(CommandError::Syntax),
         }
     }
 
     fn apply(self, a: f64, b: f64) -> f64 {
         match self {
-            Self::Sum => zero_for_nan(a + b),
+            Self::Sum | Self::Count => zero_for_nan(a + b),
             Self::Min => {
                 if b < a {
                     b
@@ -171,6 +174,8 @@ struct Query {
 struct Source<'s> {
     members: Option<Members<'s>>,
     weight: f64,
+    /// Every member counts with the score 1.
+    ignores_scores: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -189,7 +194,7 @@ impl<'s> Source<'s> {
                 Some(members.ok_or(CommandError::WrongType)?)
             }
         };
-        Ok(Self { members, weight: 1.0 })
+        Ok(Self { members, weight: 1.0, ignores_scores: false })
     }
 
     fn len(&self) -> usize {
@@ -200,13 +205,17 @@ impl<'s> Source<'s> {
         }
     }
 
+    fn weighted(&self, score: f64) -> f64 {
+        if self.ignores_scores { self.weight } else { score * self.weight }
+    }
+
     /// The weighted score of a member.
     fn score(&self, member: &[u8]) -> Option<f64> {
         let score = match self.members? {
             Members::Scored(members) => members.score(member),
             Members::Unscored(members) => members.contains(member).then_some(1.0),
         };
-        score.map(|score| score * self.weight)
+        score.map(|score| self.weighted(score))
     }
 
     /// Visits all members with their weighted scores.
@@ -214,7 +223,7 @@ impl<'s> Source<'s> {
         match self.members {
             None => {}
             Some(Members::Scored(members)) => members.each(0..members.len(), false, |member, score| {
-                visit(member, zero_for_nan(score * self.weight));
+                visit(member, zero_for_nan(self.weighted(score)));
             }),
             Some(Members::Unscored(members)) => {
                 let mut buffer = itoa::Buffer::new();
@@ -270,6 +279,8 @@ impl Request {
             };
             rest = rest.slice(taken..);
         }
+        let ignores_scores = matches!(query.aggregate, Aggregate::Count);
+        sources.iter_mut().for_each(|source| source.ignores_scores = ignores_scores);
         Ok((sources, query))
     }
 

@@ -28,11 +28,13 @@ fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         scan::reply(cx.out, None, &[]);
         return Ok(Done::Read);
     };
-    let options = scan::Options::parse(args.slice(3..))?;
+    let options = scan::Options::parse_for_members(args.slice(3..))?;
+    let parts = if options.no_values { 1 } else { 2 };
     match (zset, cursor) {
         (ZSetRef::Small(bytes), _) => {
             let pairs = packed::pairs(bytes).filter(|(member, _)| options.wants(*member));
-            let found: Vec<Item<'_>> = pairs.flat_map(|(member, score)| [member, score]).collect();
+            let found: Vec<Item<'_>> =
+                pairs.flat_map(|(member, score)| [member, score].into_iter().take(parts)).collect();
             scan::reply(cx.out, None, &found);
         }
         (ZSetRef::Large(_), None) => scan::reply(cx.out, None, &[]),
@@ -43,7 +45,9 @@ fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
                     members.push((member, number::format_double(score)));
                 }
             });
-            let items = members.iter().flat_map(|(member, score)| [*member, score.as_bytes()]);
+            let items = members
+                .iter()
+                .flat_map(|(member, score)| [*member, score.as_bytes()].into_iter().take(parts));
             let found: Vec<Item<'_>> = items.map(Item::Bytes).collect();
             scan::reply(cx.out, next, &found);
         }

@@ -1,0 +1,46 @@
+//! MODULE. Ringfort loads no modules, so the list is empty and the other subcommands are refused.
+
+use super::{Command, CommandError, Flags, Group, Run, help};
+
+pub(super) const MODULE: Command = Command {
+    name: "module",
+    summary: "Commands about modules",
+    group: Group::Server,
+    since: "4.0.0",
+    complexity: "Depends on subcommand.",
+    arity: -2,
+    subcommands: &[
+        LIST,
+        LOAD,
+        Command { name: "loadex", since: "7.0.0", ..LOAD },
+        Command { name: "unload", arity: 3, ..LOAD },
+        help::help(Group::Server, "5.0.0", |cx, _| {
+            help::write(cx, "MODULE", &["LIST", "    Return the loaded modules. The list is always empty."]);
+            Ok(())
+        }),
+    ],
+    ..Command::BASE
+};
+
+const LIST: Command = Command {
+    name: "list",
+    summary: "Returns an empty list: modules are not supported",
+    group: Group::Server,
+    since: "4.0.0",
+    arity: 2,
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT),
+    run: Run::Session(|cx, _| {
+        cx.out.array(0);
+        Ok(())
+    }),
+    ..Command::BASE
+};
+
+const LOAD: Command = Command {
+    name: "load",
+    summary: "Is refused: modules are not supported",
+    arity: -3,
+    flags: LIST.flags.and(Flags::NO_ASYNC_LOADING),
+    run: Run::Session(|_, _| Err(CommandError::other("ERR Ringfort does not support modules"))),
+    ..LIST
+};

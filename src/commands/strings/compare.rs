@@ -1,0 +1,107 @@
+//! Compares a string with a value or a digest: DIGEST, DELEX, and the conditions of SET.
+
+use ringfort_protocol::Args;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::string;
+use crate::commands::{Command, CommandError, Cx, Done, Flags, Group, KeyFlags, KeySpec, Run, parse::is};
+
+/// The number of hexadecimal digits in a digest.
+const DIGEST_DIGITS: usize = 16;
+
+/// The 64-bit XXH3 hash of a string, in hexadecimal.
+fn digest(bytes: &[u8]) -> String {
+    format!("{:0DIGEST_DIGITS$x}", xxh3_64(bytes))
+}
+
+/// One of the options `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Comparison {
+    /// The operand is a digest, not a value.
+    by_digest: bool,
+    /// The condition holds if the string differs from the operand.
+    negated: bool,
+}
+
+impl Comparison {
+    /// The comparison that an option names, if any.
+    pub(super) fn from_option(option: &[u8]) -> Option<Self> {
+        let (by_digest, negated) = match option {
+            _ if is(option, "IFEQ") => (false, false),
+            _ if is(option, "IFNE") => (false, true),
+            _ if is(option, "IFDEQ") => (true, false),
+            _ if is(option, "IFDNE") => (true, true),
+            _ => return None,
+        };
+        Some(Self { by_digest, negated })
+    }
+
+    /// Whether the condition holds for `string`. A missing key differs from every operand.
+    pub(super) fn holds(self, string: Option<&[u8]>, operand: &[u8]) -> Result<bool, CommandError> {
+        let is_equal = match string {
+            None => false,
+            Some(string) if !self.by_digest => string == operand,
+            Some(string) if operand.len() == DIGEST_DIGITS => is(operand, &digest(string)),
+            Some(_) => return Err(CommandError::other("ERR must be exactly 16 hexadecimal characters")),
+        };
+        Ok(is_equal != self.negated)
+    }
+}
+
+pub(super) const DIGEST: Command = Command {
+    name: "digest",
+    summary: "Returns the XXH3 hash of the string of a key",
+    group: Group::String,
+    since: "8.4.0",
+    complexity: "O(N) where N is the length of the string value.",
+    arity: 2,
+    flags: Flags::READONLY.and(Flags::FAST),
+    keys: &[KeySpec::at(1, KeyFlags::RO.and(KeyFlags::ACCESS))],
+    run: Run::Data(|cx, _| {
+        match string(cx.db.read(cx.keys[0]))? {
+            Some(bytes) => cx.out.bulk(digest(bytes).as_bytes()),
+            None => cx.out.null(),
+        }
+        Ok(Done::Read)
+    }),
+    ..Command::BASE
+};
+
+pub(super) const DELEX: Command = Command {
+    name: "delex",
+    summary: "Removes a key, optionally only if its string or digest equals or differs from a given one",
+    group: Group::String,
+    since: "8.4.0",
+    complexity: "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
+    arity: -2,
+    flags: Flags::WRITE.and(Flags::FAST),
+    keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::DELETE).and(KeyFlags::VARIABLE))],
+    run: Run::Data(delete_if),
+    ..Command::BASE
+};
+
+fn delete_if(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
+    const NO_STRING: CommandError =
+        CommandError::other("ERR Key should be of string type if conditions are specified");
+    const NO_CONDITION: CommandError =
+        CommandError::other("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+    if !matches!(args.len(), 2 | 4) {
+        return Err(CommandError::Arity("delex".into()));
+    }
+    let mut entry = cx.db.edit(cx.keys[0]);
+    let removes = match (entry.value(), args.get(2)) {
+        (None, _) => false,
+        (Some(_), None) => true,
+        (Some(value), Some(option)) => {
+            let string = value.as_string().ok_or(NO_STRING)?;
+            Comparison::from_option(option).ok_or(NO_CONDITION)?.holds(Some(string), args.at(3))?
+        }
+    };
+    cx.out.flag(removes);
+    if !removes {
+        return Ok(Done::Unchanged);
+    }
+    entry.remove();
+    entry.log(&[b"DEL", entry.key().bytes]);
+    Ok(Done::Logged)
+}
