@@ -7,12 +7,12 @@
 
 use std::sync::{
     Arc, Mutex,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 
-use super::{Shared, buffers::Usage};
+use super::{PortKind, Shared, buffers::Usage};
 use crate::runtime::{lock::lock, signal::Signal};
 
 /// Texts of at least this many bytes are not copied into each mailbox but shared.
@@ -116,6 +116,10 @@ impl Bound {
 pub struct Mailbox {
     /// Whose it is.
     pub client: Arc<Shared>,
+    /// The port that the client is connected to.
+    pub port: PortKind,
+    /// The client has sent READONLY, so it may read keys of which this node is not the primary.
+    pub reads_replicas: AtomicBool,
     home: Option<Home>,
     inside: Mutex<Inside>,
     /// A copy of [`Inside::len`], to be read without the lock.
@@ -139,8 +143,24 @@ struct Inside {
 impl Mailbox {
     /// An empty one. Without a `home`, nobody is told of what is put in.
     pub fn new(client: &Arc<Shared>, home: Option<Home>) -> Arc<Self> {
-        let (inside, len, capacity, texts, subscription_bytes) = Default::default();
-        Arc::new(Self { client: Arc::clone(client), home, inside, len, capacity, texts, subscription_bytes })
+        Self::on_port(client, home, PortKind::Client)
+    }
+
+    /// An empty mailbox for a client of this port.
+    pub fn on_port(client: &Arc<Shared>, home: Option<Home>, port: PortKind) -> Arc<Self> {
+        let (reads_replicas, inside, len, capacity, texts, subscription_bytes) = Default::default();
+        let client = Arc::clone(client);
+        Arc::new(Self {
+            client,
+            port,
+            reads_replicas,
+            home,
+            inside,
+            len,
+            capacity,
+            texts,
+            subscription_bytes,
+        })
     }
 
     /// Empties it, and has `read` look at what was there.

@@ -5,6 +5,7 @@ pub mod browsers;
 pub mod buffers;
 mod endpoint;
 pub mod eviction;
+mod ids;
 pub mod loans;
 pub mod mailbox;
 pub mod monitor;
@@ -15,16 +16,18 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
+use ringfort_cluster::Member;
 use ringfort_protocol::Resp;
 
 pub use self::endpoint::Endpoint;
 use self::{
     browsers::Browsers,
     buffers::{Buffers, Ledger},
+    ids::Ids,
     mailbox::{Home, Mailbox},
     monitor::Monitors,
     replicas::{Introduction, Replicas},
@@ -179,7 +182,15 @@ impl Client {
 
     /// Its mailbox.
     pub fn mailbox(&mut self) -> Arc<Mailbox> {
-        Arc::clone(self.mailbox.get_or_insert_with(|| Mailbox::new(&self.shared, self.home.clone())))
+        let new = || Mailbox::on_port(&self.shared, self.home.clone(), self.door);
+        Arc::clone(self.mailbox.get_or_insert_with(new))
+    }
+
+    /// Copies `readonly` into its mailbox, where other threads read it.
+    pub fn publish_readonly(&self) {
+        if let Some(mailbox) = &self.mailbox {
+            mailbox.reads_replicas.store(self.readonly, Ordering::Relaxed);
+        }
     }
 
     /// Chooses the version of the protocol.
@@ -192,7 +203,7 @@ impl Client {
 /// What other threads may see and do of a connection.
 #[derive(Debug)]
 pub struct Shared {
-    /// Its number, never used again.
+    /// Its id, which is unique in the cluster and never used again.
     pub id: u64,
     /// Where it comes from.
     pub peer: Endpoint,
@@ -224,6 +235,8 @@ pub struct Shared {
     pub changes_users: AtomicBool,
     /// It understands redirects to another server: CLIENT CAPA redirect. Ringfort sends none.
     pub takes_redirects: AtomicBool,
+    /// Invalidations that another client has redirected to it wait to be collected.
+    has_redirected: AtomicBool,
     /// Whether its command waits for data, and whether somebody has ended that: one of the constants below.
     blocked: AtomicU8,
     /// The [`Closed`] for which it is to be closed; 0 while it stays open.
@@ -254,6 +267,7 @@ const FREE: u8 = 0;
 const BLOCKED: u8 = 1;
 const UNBLOCKED_BY_TIMEOUT: u8 = 2;
 const UNBLOCKED_BY_ERROR: u8 = 3;
+const PAUSED: u8 = 4;
 
 impl Shared {
     fn new(id: u64, peer: Endpoint, local: Endpoint, fd: i32, now: u64) -> Self {
@@ -274,6 +288,7 @@ impl Shared {
             replicates: AtomicBool::new(false),
             changes_users: AtomicBool::new(false),
             takes_redirects: AtomicBool::new(false),
+            has_redirected: AtomicBool::new(false),
             blocked: AtomicU8::new(FREE),
             closed: AtomicU8::new(0),
             signal: Signal::default(),
@@ -305,6 +320,28 @@ impl Shared {
     /// Whether its command waits for data, and nobody has ended that.
     pub fn is_blocked(&self) -> bool {
         self.blocked.load(Ordering::Acquire) == BLOCKED
+    }
+
+    /// Records whether CLIENT PAUSE holds its command up.
+    pub fn set_paused(&self, paused: bool) {
+        let (from, to) = if paused { (FREE, PAUSED) } else { (PAUSED, FREE) };
+        let _ = self.blocked.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
+    }
+
+    /// Whether INFO and CLIENT LIST report it as blocked: it waits for data, or for the end of CLIENT PAUSE.
+    pub fn counts_as_blocked(&self) -> bool {
+        matches!(self.blocked.load(Ordering::Acquire), BLOCKED | PAUSED)
+    }
+
+    /// Wakes its task to collect redirected invalidations.
+    pub fn note_redirected(&self) {
+        self.has_redirected.store(true, Ordering::Release);
+        self.signal.raise();
+    }
+
+    /// Whether redirected invalidations have arrived since the last call.
+    pub fn take_redirected(&self) -> bool {
+        self.has_redirected.load(Ordering::Acquire) && self.has_redirected.swap(false, Ordering::AcqRel)
     }
 
     /// Ends the wait soon. Returns whether there was one that nobody else had ended.
@@ -387,7 +424,9 @@ pub enum Pause {
 /// All connections of a node, by number.
 #[derive(Debug, Default)]
 pub struct Clients {
-    next: AtomicU64,
+    ids: Ids,
+    /// Connections that count for `maxclients` and are not in the list: see [`Clients::reserve`].
+    reserved: AtomicUsize,
     each_turn: EachTurn,
     all: Mutex<BTreeMap<u64, Arc<Shared>>>,
     monitors: Monitors,
@@ -411,7 +450,36 @@ struct EachTurn {
     watched: AtomicBool,
 }
 
+/// A place among the `maxclients` connections of a node. Dropping it frees the place.
+#[derive(Debug)]
+pub struct Reservation<'a>(&'a Clients);
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.0.reserved.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Clients {
+    /// An empty list for the process that started as `member`.
+    pub fn new(member: Member) -> Self {
+        Self { ids: Ids::of(member), ..Self::default() }
+    }
+
+    /// Whether this process has issued a client id, so that no other node has that client.
+    pub fn has_issued(&self, id: u64) -> bool {
+        self.ids.has_issued(id)
+    }
+
+    /// Reserves a place for a connection of the Sentinel port, unless there are `most` connections already.
+    pub fn reserve(&self, most: usize) -> Option<Reservation<'_>> {
+        let all = self.lock();
+        (all.len() + self.reserved.load(Ordering::Relaxed) < most).then(|| {
+            self.reserved.fetch_add(1, Ordering::Relaxed);
+            Reservation(self)
+        })
+    }
+
     /// Enters a new connection, unless there are `most` already.
     pub fn enter(
         &self,
@@ -422,10 +490,10 @@ impl Clients {
         most: usize,
     ) -> Option<Arc<Shared>> {
         let mut all = self.lock();
-        if all.len() >= most {
+        if all.len() + self.reserved.load(Ordering::Relaxed) >= most {
             return None;
         }
-        let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
+        let id = self.ids.next();
         let shared = Arc::new(Shared::new(id, peer, local, fd, now));
         all.insert(shared.id, Arc::clone(&shared));
         Some(shared)
@@ -449,9 +517,9 @@ impl Clients {
         self.lock().len()
     }
 
-    /// Number of connections whose command waits for data.
+    /// Number of connections that [count as blocked](Shared::counts_as_blocked).
     pub fn blocked(&self) -> usize {
-        self.lock().values().filter(|client| client.is_blocked()).count()
+        self.lock().values().filter(|client| client.counts_as_blocked()).count()
     }
 
     /// The connection of this number.

@@ -1,13 +1,17 @@
 //! How a client that caches wants to be told of keys that change.
 
+use ringfort_cluster::NodeId;
+
 /// How a client wants to be told: CLIENT TRACKING.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mode {
-    /// Another client of this node is told in its place.
+    /// The id of the client that receives the invalidations in its place.
     pub redirect: Option<u64>,
+    /// The node of that client, if it is another node.
+    pub redirect_node: Option<NodeId>,
     /// It is told of all keys that begin with one of its prefixes, whether it has read them or not.
     pub broadcast: bool,
-    /// These prefixes; none: all keys.
+    /// These prefixes, sorted. The empty prefix matches all keys.
     pub prefixes: Vec<Box<[u8]>>,
     /// Only reads that CLIENT CACHING YES precedes count.
     pub opt_in: bool,

@@ -1,8 +1,8 @@
 //! INFO: the state of the node, as lines of `name:value` in sections.
 //!
 //! The names are those of Redis, so tools that read Redis' INFO can read this one, too. Figures that have no meaning
-//! here are left out. All figures are about this node: its clients and its memory. Only the keyspace is that of all
-//! nodes, as for DBSIZE, unless a client of the cluster port asks.
+//! here are left out. All figures are about this node: its clients and its memory. Only the keyspace and the channels
+//! are those of all nodes, as for DBSIZE and PUBSUB, unless a client of the cluster port asks.
 
 use std::{
     fmt::{self, Write as _},
@@ -358,8 +358,9 @@ fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "evicted_clients": stats.evicted_clients.get(),
         "keyspace_hits": stats.hits.get(),
         "keyspace_misses": stats.misses.get(),
-        "pubsub_channels": cx.node.pubsub.len(pubsub::Kind::Channel),
-        "pubsub_patterns": cx.node.pubsub.len(pubsub::Kind::Pattern),
+        "pubsub_channels": cx.node.pubsub.len(pubsub::Kind::Channel, cx.client.door),
+        "pubsub_patterns": cx.node.pubsub.len(pubsub::Kind::Pattern, cx.client.door),
+        "pubsubshard_channels": cx.node.pubsub.len(pubsub::Kind::Shard, cx.client.door),
         "tracking_total_keys": tracking.keys,
         "tracking_total_prefixes": tracking.prefixes,
         "total_error_replies": stats.errors.get(),

@@ -16,7 +16,7 @@ mod acl;
 #[allow(clippy::unwrap_used, reason = "made for tests")]
 pub(crate) mod bench;
 mod bitmaps;
-mod client;
+pub mod client;
 mod cluster;
 mod command;
 mod commandlog;

@@ -1,4 +1,5 @@
-//! Publish and subscribe. Any node takes any of these commands, for clients and channels of the whole cluster.
+//! Publish and subscribe. Any node takes any of these commands, for clients and channels of the whole cluster. On the
+//! cluster port, PUBSUB reports the subscribers of one node, because its clients ask every node and add the replies up.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -145,7 +146,7 @@ const PUBSUB: Command = Command {
 
 const HELP: &[&str] = &[
     "CHANNELS [<pattern>]",
-    "    List the channels that have listeners, on any node.",
+    "    List the channels that have listeners.",
     "NUMPAT",
     "    Count the patterns that have listeners.",
     "NUMSUB [<channel> ...]",
@@ -170,12 +171,26 @@ pub struct Message {
     pub channel: Vec<u8>,
     /// The text.
     pub text: Bytes,
+    /// The cause of the message.
+    pub source: Source,
+}
+
+/// The cause of a message.
+#[derive(Clone, Debug)]
+pub enum Source {
+    /// PUBLISH or SPUBLISH.
+    Client,
+    /// A keyspace event for a key of this node.
+    OwnKey,
+    /// A keyspace event for this key, which may be on another node.
+    Key(Box<[u8]>),
 }
 
 impl Message {
     /// Reads the arguments of PUBLISH or SPUBLISH.
     pub fn of(args: Args<'_>) -> Self {
-        Self { kind: kind_of(args), channel: args.at(1).to_vec(), text: Bytes::copy_from_slice(args.at(2)) }
+        let (channel, text) = (args.at(1).to_vec(), Bytes::copy_from_slice(args.at(2)));
+        Self { kind: kind_of(args), channel, text, source: Source::Client }
     }
 }
 
@@ -278,10 +293,10 @@ fn channels(cx: &mut SessionCx<'_>, args: Args<'_>, kind: Kind) -> Result<(), Co
         return Err(unknown_form(args.at(1), "PUBSUB"));
     }
     let pattern = args.get(2);
-    let node = cx.node;
+    let (node, port) = (cx.node, cx.client.door);
     cx.out.array_of(|out| {
         let mut count = 0;
-        node.pubsub.audiences(kind, |name, _| {
+        node.pubsub.audiences(kind, port, |name| {
             if pattern.is_none_or(|pattern| matches(pattern, name, Case::Sensitive)) {
                 out.bulk(name);
                 count += 1;
@@ -296,30 +311,27 @@ fn numsub(cx: &mut SessionCx<'_>, args: Args<'_>, kind: Kind) -> Result<(), Comm
     cx.out.array(2 * (args.len() - 2));
     for name in args.iter().skip(2) {
         cx.out.bulk(name);
-        cx.out.count(cx.node.pubsub.audience(kind, name));
+        cx.out.count(cx.node.pubsub.audience(kind, name, cx.client.door));
     }
     Ok(())
 }
 
 fn numpat(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
-    cx.out.count(cx.node.pubsub.len(Kind::Pattern));
+    cx.out.count(cx.node.pubsub.len(Kind::Pattern, cx.client.door));
     Ok(())
+}
+
+/// Whether a command subscribes or unsubscribes. Its confirmations are pushes, which CLIENT REPLY does not silence.
+pub fn changes_subscriptions(command: &Command) -> bool {
+    matches!(
+        command.name,
+        "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe"
+    )
 }
 
 /// Whether a client that listens may not run a command: in RESP2 it could not tell replies from messages.
 pub fn is_denied(command: &Command, is_resp3: bool) -> bool {
-    const ALLOWED: [&str; 9] = [
-        "subscribe",
-        "psubscribe",
-        "ssubscribe",
-        "unsubscribe",
-        "punsubscribe",
-        "sunsubscribe",
-        "ping",
-        "quit",
-        "reset",
-    ];
-    !is_resp3 && !ALLOWED.contains(&command.name)
+    !is_resp3 && !changes_subscriptions(command) && !matches!(command.name, "ping" | "quit" | "reset")
 }
 
 /// What PING answers to a client that listens in RESP2: a message of its own.

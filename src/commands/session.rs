@@ -1,12 +1,18 @@
 //! Handlers of commands about the connection or the server. They work without data and without locks.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use ringfort_protocol::Args;
 
-use super::{Command, CommandError, Reply, Run, generic::migrate::Transfer, info::WholeInfo};
+use super::{Command, CommandError, Reply, Run, client::remote::Query, generic::migrate::Transfer, info::WholeInfo};
 use crate::{
-    acl::Edit, clients::Client, config::Plan, env::Now, node::Node, pubsub::Receipt, runtime::stopping::Stop,
+    acl::Edit,
+    clients::{Client, tracking::Mode},
+    config::Plan,
+    env::Now,
+    node::Node,
+    pubsub::Receipt,
+    runtime::stopping::Stop,
 };
 
 /// What a session handler may see and change.
@@ -58,6 +64,10 @@ pub enum Later {
     },
     /// Adds the keyspace of other nodes to the reply of INFO.
     Info(WholeInfo),
+    /// Runs a CLIENT subcommand for the clients of other nodes, too.
+    Clients(Query),
+    /// Turns tracking on, once the target of its redirection was found on another node.
+    Track(Arc<Mode>),
     /// Saves a snapshot: SAVE and BGSAVE.
     Save {
         /// Whether all nodes are to be saved; otherwise this one.

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The error for a client that connects while there are as many as allowed.
-const TOO_MANY: &str = "ERR max number of clients reached";
+pub(crate) const TOO_MANY: &str = "ERR max number of clients reached";
 
 /// The error for a client of another machine while no password protects the data.
 const PROTECTED: &str = "DENIED This node is in protected mode: it has no password, so it serves clients of its own \
@@ -151,7 +151,7 @@ impl Connection {
 
     /// Its command has begun to wait for data.
     pub(super) fn begin_to_wait(&self) {
-        self.session.borrow().begin_to_wait();
+        self.session.borrow_mut().begin_to_wait();
         // Wakes the task, so that it notices when the client goes.
         self.shared.signal.raise();
     }
@@ -509,6 +509,9 @@ pub(super) fn serve(
                     if let Some(how) = this.shared.ended() {
                         of.with_router(|router| router.unblock(this.key, how));
                     }
+                    if this.shared.take_redirected() {
+                        this.session.borrow_mut().collect_redirected(&of.router.borrow());
+                    }
                     if this.has_mailbox() {
                         of.owe_client(this);
                     }
@@ -528,7 +531,7 @@ pub(super) fn serve(
         of.release(this);
         of.clients.borrow_mut().remove(&this.key);
         of.node.clients.leave(this.shared.id);
-        of.node.pubsub.leave(this.shared.id);
+        of.node.pubsub.disconnect(this.shared.id);
         of.with_router(|router| router.forget(this.key));
         of.ended.notify_one();
     }

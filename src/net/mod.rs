@@ -51,11 +51,13 @@ use self::{
     listen::Listener,
     socket::{Accepting, Socket},
 };
+pub(crate) use self::{connection::TOO_MANY, socket::keep_alive};
 use crate::{
     bus::Bus,
-    clients::{Pause, PortKind, mailbox::Arrivals},
+    clients::{Pause, PortKind, mailbox::Arrivals, tracking::Mode},
     commands::{
         CommandError, Reply,
+        client::tracking,
         session::{Later, Saves},
         shutdown,
     },
@@ -500,6 +502,28 @@ impl EventLoop {
         }
     }
 
+    /// Waits until other nodes know of a client's subscription. Closes the client if that takes too long.
+    async fn await_receipt(&self, receipt: &Receipt, client: u64) {
+        if tokio::time::timeout(CONFIRM_LIMIT, self.until_heard(receipt)).await.is_err()
+            && let Some(client) = self.node.clients.get(client)
+        {
+            let peer = &client.peer;
+            tracing::warn!(client = %peer, "closed: another node could not be told that it has subscribed");
+            client.kill();
+        }
+    }
+
+    /// Turns tracking on for a client, unless it has disconnected while the target of its redirection was looked for.
+    async fn start_tracking(&self, origin: Asker, mode: Arc<Mode>) -> Result<(), CommandError> {
+        let Asker::Client { conn, .. } = origin else { return Ok(()) };
+        let Some(connection) = self.clients.borrow().get(&conn).cloned() else { return Ok(()) };
+        tracking::start(&self.node, &mut connection.session.borrow_mut().client, mode)?;
+        if let Some(receipt) = self.node.pubsub.receipt() {
+            self.await_receipt(&receipt, connection.shared.id).await;
+        }
+        Ok(())
+    }
+
     /// Tells other nodes who listens to which channel, and what was published.
     async fn tell_news(self: Rc<Self>) {
         loop {
@@ -542,15 +566,16 @@ impl EventLoop {
                 written.map_err(|error| CommandError::made(format!("ERR Rewriting config file: {error}")))
             }
             Later::Confirm { receipt, reply, client } => {
-                if tokio::time::timeout(CONFIRM_LIMIT, self.until_heard(&receipt)).await.is_err()
-                    && let Some(client) = self.node.clients.get(client)
-                {
-                    let peer = &client.peer;
-                    tracing::warn!(client = %peer, "closed: another node could not be told that it has subscribed");
-                    client.kill();
-                }
+                self.await_receipt(&receipt, client).await;
                 return self.with_router(|router| router.complete(origin, reply, LogPositions::new()));
             }
+            Later::Clients(query) => {
+                return self.with_router(|router| {
+                    router.turn();
+                    router.query_clients(origin, query);
+                });
+            }
+            Later::Track(mode) => self.start_tracking(origin, mode).await,
             Later::Feed { reply, client } => {
                 self.with_router(|router| router.complete(origin, reply, LogPositions::new()));
                 if let Some(replica) = self.node.clients.replicas.get(client) {
@@ -612,6 +637,7 @@ impl EventLoop {
     fn with_router<R>(self: &Rc<Self>, work: impl FnOnce(&mut Router) -> R) -> R {
         let mut router = self.router.borrow_mut();
         let result = work(&mut router);
+        router.announce_changes();
         let ran = router.take_ran();
         let mut completions = std::mem::take(&mut router.completions);
         let for_peers = std::mem::take(&mut router.peer_completions);

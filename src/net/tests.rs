@@ -73,7 +73,7 @@ fn command(words: &[&str]) -> Vec<u8> {
 #[tokio::test]
 async fn a_silent_connection_is_given_up_after_three_probes() {
     let (_there, here) = connected().await;
-    socket::keep_alive(&here, 300).unwrap();
+    keep_alive(&here, 300).unwrap();
     let socket = socket2::SockRef::from(&here);
     assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
     assert_eq!(socket.tcp_keepalive_interval().unwrap(), Duration::from_secs(100));

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    io::{self, Write as _},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -32,14 +32,16 @@ use crate::{
         connection::{NO_PASSWORD, REDIS_VERSION, WRONG_PASSWORD, user_of},
         pubsub::{confirm, pong},
     },
+    config::Settings,
     env::Now,
+    net::{TOO_MANY, keep_alive},
     node::Node,
     pubsub::Count,
     runtime::{lock::lock, tasks, ticks},
     tls::{Connection, Identity},
 };
 
-/// Connections that are served at once; more wait until one of these ends.
+/// Connections that are served whatever the number of clients. Further ones count for `maxclients`.
 const ASKERS_LIMIT: usize = 1_000;
 
 /// Bytes of a command, and of a name.
@@ -80,14 +82,20 @@ pub async fn serve(ops: Arc<Ops>, listener: TcpListener, identity: Option<Arc<Id
     let places = Arc::new(Semaphore::new(ASKERS_LIMIT));
     tasks::control("sentinel", Arc::clone(&sentinel).watch());
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (sentinel, identity) = (Arc::clone(&sentinel), identity.clone());
+                let place = Arc::clone(&places).try_acquire_owned().ok();
                 tasks::control("sentinel", async move {
-                    // Whoever breaks the connection off is gone.
-                    let _ = sentinel.answer(stream, identity.as_deref()).await;
-                    drop(place);
+                    let node = sentinel.node().filter(|_| place.is_none());
+                    let reservation =
+                        node.and_then(|node| node.clients.reserve(node.config.load().maxclients));
+                    // An error means that the client is gone.
+                    let _ = if place.is_some() || reservation.is_some() {
+                        sentinel.answer(stream, identity.as_deref()).await
+                    } else {
+                        sentinel.refuse(stream, identity.is_some())
+                    };
                 });
             }
             Err(error) => {
@@ -153,7 +161,21 @@ impl Sentinel {
         }
     }
 
+    /// Closes a connection for which there is no room. A TLS client gets no error text, which would need a handshake.
+    fn refuse(&self, socket: TcpStream, is_tls: bool) -> io::Result<()> {
+        if let Some(node) = self.node() {
+            node.stats.connections_refused.add(1);
+        }
+        if is_tls { Ok(()) } else { socket.into_std()?.write_all(format!("-{TOO_MANY}\r\n").as_bytes()) }
+    }
+
     async fn answer(&self, socket: TcpStream, identity: Option<&Identity>) -> io::Result<()> {
+        let default = || Settings::default().tcp_keepalive;
+        let keepalive = self.node().map_or_else(default, |node| node.config.load().tcp_keepalive);
+        if keepalive > 0 {
+            keep_alive(&socket, keepalive)?;
+        }
+        socket.set_nodelay(true)?;
         let (peer, waits) = (Endpoint::Tcp(socket.peer_addr()?), Duration::ZERO);
         let mut asker =
             Asker { reply: Reply::new(Resp::V2), channels: Vec::new(), closes: false, peer, waits };

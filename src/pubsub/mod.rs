@@ -8,6 +8,7 @@
 
 mod classes;
 mod news;
+mod redirect;
 #[cfg(test)]
 mod tests;
 mod tracking;
@@ -32,14 +33,18 @@ use smallvec::SmallVec;
 pub use self::{
     classes::Classes,
     news::{Batch, Heard, NEWS_WORDS, Receipt},
-    tracking::Figures,
+    tracking::{Change, Figures},
 };
 use self::{
     news::{Item, KINDS, Peers},
+    redirect::Target,
     tracking::Tracking,
 };
 use crate::{
-    clients::mailbox::{Bound, Mailbox, Post},
+    clients::{
+        PortKind,
+        mailbox::{Bound, Mailbox, Post},
+    },
     runtime::lock::lock,
 };
 
@@ -97,6 +102,8 @@ struct Tables {
     bytes: usize,
     peers: Peers,
     tracking: Tracking,
+    /// The clients of this node that receive redirected invalidations, by id.
+    targets: HashMap<u64, Target>,
 }
 
 /// Who listens.
@@ -112,6 +119,22 @@ impl Audience {
     fn len(&self) -> usize {
         self.here.len() + self.elsewhere.iter().map(|(_, count)| *count as usize).sum::<usize>()
     }
+
+    /// The subscribers that a client of this port is told of: on the cluster port, only those of this node.
+    fn len_on(&self, port: PortKind) -> usize {
+        match port {
+            PortKind::Client => self.len(),
+            PortKind::Cluster => self.here.len(),
+        }
+    }
+}
+
+/// The subscribers of one node that receive a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reach {
+    All,
+    /// Not those of the cluster port: the message is a keyspace event for a key of another node.
+    ClientPort,
 }
 
 #[derive(Debug)]
@@ -217,7 +240,8 @@ impl PubSub {
     /// everything.
     pub fn close_all(&self, reason: &str, bound: Bound, now: u64) {
         let mut tables = lock(&self.tables);
-        tables.changed(None, None, bound, now);
+        tables.all_changed(bound, now);
+        tables.flush_remote_targets(bound, now);
         let listens = tables.subscribers.values().filter(|subscriber| subscriber.listens());
         let mailboxes: Vec<_> = listens.map(|subscriber| Arc::clone(&subscriber.mailbox)).collect();
         drop(tables);
@@ -278,22 +302,25 @@ impl PubSub {
         lock(&self.tables).subscribers.values().filter(|subscriber| subscriber.listens()).count()
     }
 
-    /// The channels, patterns or channels of slots of which somebody listens on any node, by how many do.
-    pub fn audiences(&self, kind: Kind, mut take: impl FnMut(&[u8], usize)) {
+    /// Passes on the channels, patterns or shard channels that have subscribers, as a client of `port` sees them.
+    pub fn audiences(&self, kind: Kind, port: PortKind, mut take: impl FnMut(&[u8])) {
         let tables = lock(&self.tables);
-        for (name, audience) in &tables.audiences[kind as usize] {
-            take(name, audience.len());
+        let audiences = tables.audiences[kind as usize].iter();
+        audiences.filter(|(_, audience)| audience.len_on(port) > 0).for_each(|(name, _)| take(name));
+    }
+
+    /// How many channels, patterns or shard channels have subscribers, as a client of `port` sees them.
+    pub fn len(&self, kind: Kind, port: PortKind) -> usize {
+        let audiences = &lock(&self.tables).audiences[kind as usize];
+        match port {
+            PortKind::Client => audiences.len(),
+            PortKind::Cluster => audiences.values().filter(|audience| !audience.here.is_empty()).count(),
         }
     }
 
-    /// How many channels, patterns or channels of slots have listeners.
-    pub fn len(&self, kind: Kind) -> usize {
-        lock(&self.tables).audiences[kind as usize].len()
-    }
-
-    /// How many clients listen to exactly this.
-    pub fn audience(&self, kind: Kind, name: &[u8]) -> usize {
-        lock(&self.tables).audiences[kind as usize].get(name).map_or(0, Audience::len)
+    /// How many clients subscribe to exactly this name, as a client of `port` sees them.
+    pub fn audience(&self, kind: Kind, name: &[u8], port: PortKind) -> usize {
+        lock(&self.tables).audiences[kind as usize].get(name).map_or(0, |audience| audience.len_on(port))
     }
 
     /// How many clients would get a message.
@@ -307,17 +334,48 @@ impl PubSub {
 
     /// Delivers a message at this time, by `Clock::boot`. Returns how many clients of all nodes get it.
     pub fn publish(&self, kind: Kind, channel: &[u8], message: &Bytes, bound: Bound, now: u64) -> usize {
+        self.publish_for(None, kind, channel, message, (bound, now))
+    }
+
+    /// Delivers a message. With an `owner` it is a keyspace event, which reaches subscribers of the cluster port on
+    /// that node only. Nodes of the release at commit 19bdc3d cannot read such messages.
+    pub fn publish_for(
+        &self,
+        owner: Option<NodeId>,
+        kind: Kind,
+        channel: &[u8],
+        message: &Bytes,
+        when: (Bound, u64),
+    ) -> usize {
         if !self.has_audience() {
             return 0;
         }
+        let reach = |node: Option<NodeId>| match (owner, node) {
+            (Some(owner), Some(node)) if owner != node => Reach::ClientPort,
+            _ => Reach::All,
+        };
         let mut tables = lock(&self.tables);
         let mut nodes = SmallVec::<[NodeId; 4]>::new();
-        let count = tables.deliver(kind, channel, message, bound, now, |node| nodes.push(node));
-        if tables.peers.tell(&nodes, || Item::message(kind, channel, message)) {
+        let here = reach(tables.peers.me());
+        let count = tables.deliver(kind, channel, message, here, when, |node| nodes.push(node));
+        let item = |node| Item::Message {
+            kind,
+            channel: channel.into(),
+            message: message.clone(),
+            reach: reach(Some(node)),
+        };
+        if tables.peers.tell(&nodes, item) {
             drop(tables);
             self.news.notify_one();
         }
         count
+    }
+
+    /// Wakes the sender of news if invalidations were queued for a target on another node.
+    fn send_redirected(&self, tables: &mut Tables) {
+        if tables.peers.take_addressed() {
+            self.news.notify_one();
+        }
     }
 }
 
@@ -342,8 +400,8 @@ impl Tables {
         kind: Kind,
         channel: &[u8],
         message: &Bytes,
-        bound: Bound,
-        now: u64,
+        reach: Reach,
+        (bound, now): (Bound, u64),
         mut node: impl FnMut(NodeId),
     ) -> usize {
         let mut count = 0;
@@ -351,7 +409,9 @@ impl Tables {
             count += audience.len();
             audience.elsewhere.iter().for_each(|(other, _)| node(*other));
             let mut posts = [None, None];
-            for mailbox in audience.here.values() {
+            let is_reached =
+                |mailbox: &&Arc<Mailbox>| reach == Reach::All || mailbox.port == PortKind::Client;
+            for mailbox in audience.here.values().filter(is_reached) {
                 let is_push = mailbox.client.resp.load(Relaxed) == 3;
                 let post = posts[usize::from(is_push)]
                     .get_or_insert_with(|| envelope(kind, pattern, channel, message, is_push));

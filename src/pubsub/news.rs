@@ -17,7 +17,7 @@ use bytes::Bytes;
 use ringfort_cluster::{Incarnation, Member, NodeId, Version};
 use ringfort_protocol::{Args, OwnedArgs};
 
-use super::{Audience, Kind, PubSub, SUBSCRIPTION_BYTES, Tables};
+use super::{Audience, Change, Kind, PubSub, Reach, SUBSCRIPTION_BYTES, Tables};
 use crate::{clients::mailbox::Bound, runtime::lock::lock};
 
 /// Bytes of messages that wait for one other node.
@@ -46,12 +46,13 @@ pub(super) enum Item {
         kind: Kind,
         channel: Arc<[u8]>,
         message: Bytes,
+        reach: Reach,
     },
 }
 
 impl Item {
     pub(super) fn message(kind: Kind, channel: &[u8], message: &Bytes) -> Self {
-        Self::Message { kind, channel: channel.into(), message: message.clone() }
+        Self::Message { kind, channel: channel.into(), message: message.clone(), reach: Reach::All }
     }
 
     fn len(&self) -> usize {
@@ -69,7 +70,8 @@ impl Item {
             Self::Listeners { kind, name, count } => {
                 (LISTENERS[*kind as usize], name, number.format(*count).as_bytes())
             }
-            Self::Message { kind, channel, message } => (MESSAGES[*kind as usize], channel, &**message),
+            Self::Message { channel, message, reach: Reach::ClientPort, .. } => (EVENT, channel, &**message),
+            Self::Message { kind, channel, message, .. } => (MESSAGES[*kind as usize], channel, &**message),
         };
         [word, &**name, value].into_iter().for_each(|word| args.push(word));
     }
@@ -78,6 +80,8 @@ impl Item {
 /// What the first word of an item says, by kind.
 const LISTENERS: [&[u8]; 4] = [b"c", b"p", b"s", b"k"];
 const MESSAGES: [&[u8]; 4] = [b"C", b"P", b"S", b"K"];
+/// The first word of a keyspace event that is not for the cluster port of the receiver. Since format 4.
+const EVENT: &[u8] = b"E";
 pub(super) const KINDS: [Kind; 4] = [Kind::Channel, Kind::Pattern, Kind::Shard, Kind::Change];
 
 /// What the last word before the items says: nothing, that they begin with all that the sender's clients listen to, or
@@ -94,6 +98,8 @@ pub(super) struct Peers {
     all: BTreeMap<NodeId, Peer>,
     /// No item of a node that is gone has this number or a higher one: a node that comes back knows those that it has heard.
     numbered: u64,
+    /// [`Peers::tell_one`] has queued an item, and the sender was not woken for it yet.
+    has_addressed: bool,
 }
 
 #[derive(Debug)]
@@ -152,6 +158,24 @@ impl Peers {
         self.numbered = self.numbered.max(last);
     }
 
+    /// This node, once it has a topology.
+    pub(super) fn me(&self) -> Option<NodeId> {
+        self.me.map(|me| me.node)
+    }
+
+    /// Queues an item for one node. Returns `false` if that node is gone.
+    pub(super) fn tell_one(&mut self, node: NodeId, item: Item) -> bool {
+        let Some(peer) = self.all.get_mut(&node) else { return false };
+        peer.push(item);
+        self.has_addressed = true;
+        true
+    }
+
+    /// Whether [`Self::tell_one`] has queued an item since the last call.
+    pub(super) fn take_addressed(&mut self) -> bool {
+        std::mem::take(&mut self.has_addressed)
+    }
+
     /// Returns whether there is anybody.
     pub(super) fn tell_all(&mut self, item: &Item) -> bool {
         self.all.values_mut().for_each(|peer| peer.push(item.clone()));
@@ -159,12 +183,12 @@ impl Peers {
     }
 
     /// Tells these nodes, and those of which it is not known who listens there. Returns whether there are any.
-    pub(super) fn tell(&mut self, nodes: &[NodeId], item: impl Fn() -> Item) -> bool {
+    pub(super) fn tell(&mut self, nodes: &[NodeId], item: impl Fn(NodeId) -> Item) -> bool {
         let mut any = false;
-        for (_, peer) in
+        for (node, peer) in
             self.all.iter_mut().filter(|(node, peer)| peer.next.is_none() || nodes.contains(node))
         {
-            peer.push(item());
+            peer.push(item(*node));
             any = true;
         }
         any
@@ -229,7 +253,8 @@ impl PubSub {
             .collect();
         if !gone.is_empty() {
             // Another node may have taken over with older values.
-            tables.changed(None, None, bound, now);
+            tables.all_changed(bound, now);
+            tables.flush_remote_targets(bound, now);
         }
         for node in gone {
             tables.peers.remove(node);
@@ -359,13 +384,13 @@ impl PubSub {
             tables.peers.remove(from);
             tables.peers.add(Member { node: from, incarnation }, false);
         }
-        let mut at = NEWS_WORDS;
+        let (mut at, mut changes) = (NEWS_WORDS, Vec::new());
         if what == ALL {
             tables.forget_listeners(from);
             let count = u32::from_le_bytes(args.get(at)?.try_into().ok()?);
             at += 1;
             for _ in 0..count {
-                tables.hear_item(from, args, at, bound, now)?;
+                tables.hear_item(from, args, at, &mut changes, (bound, now))?;
                 at += 3;
             }
         }
@@ -377,11 +402,13 @@ impl PubSub {
         };
         while at < args.len() {
             if number >= next {
-                tables.hear_item(from, args, at, bound, now)?;
+                tables.hear_item(from, args, at, &mut changes, (bound, now))?;
             }
             (at, number) = (at + 3, number + 1);
         }
         tables.peers.all.get_mut(&from)?.next = Some(number.max(next));
+        tables.broadcast(&changes, false, bound, now);
+        self.send_redirected(&mut tables);
         drop(tables);
         self.count_audiences();
         if what == LOST {
@@ -416,14 +443,32 @@ impl Tables {
         }
     }
 
-    /// Hears the item that begins at this word.
-    fn hear_item(&mut self, from: NodeId, args: Args<'_>, at: usize, bound: Bound, now: u64) -> Option<()> {
+    /// Hears the item that begins at this word. Changed keys that are still to be broadcast are added to `changes`.
+    fn hear_item(
+        &mut self,
+        from: NodeId,
+        args: Args<'_>,
+        at: usize,
+        changes: &mut Vec<Change>,
+        when: (Bound, u64),
+    ) -> Option<()> {
         let (word, name, value) = (args.get(at)?, args.get(at + 1)?, args.get(at + 2)?);
+        if word == EVENT {
+            self.deliver(
+                Kind::Channel,
+                name,
+                &Bytes::copy_from_slice(value),
+                Reach::ClientPort,
+                when,
+                |_| {},
+            );
+            return Some(());
+        }
         if let Some(kind) = KINDS.into_iter().find(|kind| MESSAGES[*kind as usize] == word) {
-            if kind == Kind::Change {
-                self.hear_change(name, value, bound, now);
-            } else {
-                self.deliver(kind, name, &Bytes::copy_from_slice(value), bound, now, |_| {});
+            if kind != Kind::Change {
+                self.deliver(kind, name, &Bytes::copy_from_slice(value), Reach::All, when, |_| {});
+            } else if self.hear_redirect(from, name, value, when).is_none() {
+                self.hear_change(name, value, changes, when);
             }
             return Some(());
         }

@@ -8,7 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use ringfort_cluster::{Incarnation, Member, NodeId, Version};
 
-use super::{Heard, Kind, PubSub};
+use super::{Change, Heard, Kind, PubSub};
 use crate::clients::{
     Clients,
     mailbox::{Bound, Mailbox},
@@ -215,10 +215,13 @@ fn who_caches_is_told_once_of_each_change_wherever_it_happens() {
         one.pubsub.note_reads(client.client.id, [key.as_bytes()].into_iter(), most, (BOUND, 0));
     };
     let change = |node: &Node, key: Option<&str>, writer| {
-        node.pubsub.key_changed(key.map(str::as_bytes), writer, BOUND, 0);
+        let Some(key) = key else { return node.pubsub.announce_all(BOUND, 0) };
+        let changes = [Change { key: key.as_bytes().into(), writer }];
+        node.pubsub.invalidate_reads(&changes, BOUND, 0);
+        node.pubsub.announce(&changes, BOUND, 0);
     };
-    one.pubsub.track(&reader, Mode::default()).unwrap();
-    one.pubsub.track(&writer, Mode { no_loop: true, ..Mode::default() }).unwrap();
+    one.pubsub.track(&reader, Arc::default()).unwrap();
+    one.pubsub.track(&writer, Arc::new(Mode { no_loop: true, ..Mode::default() })).unwrap();
     one.tell(&two, 0);
     assert!(two.pubsub.any_tracks());
     read(&reader, "a", 9);

@@ -5,18 +5,20 @@
 //! a key, or everything.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     num::NonZeroUsize,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use bytes::Bytes;
 use lru::LruCache;
 use ringfort_protocol::{Resp, reply};
 use smallvec::SmallVec;
 
-use super::{Kind, PubSub, SUBSCRIPTION_BYTES, Tables};
+use super::{Item, Kind, PubSub, SUBSCRIPTION_BYTES, Tables};
 use crate::{
     clients::{
+        PortKind,
         mailbox::{Bound, Mailbox, Post},
         tracking::Mode,
     },
@@ -40,7 +42,7 @@ pub(super) struct Tracking {
     read_bytes: usize,
     most_read_bytes: usize,
     /// Who wants to know of all keys with this prefix.
-    prefixes: HashMap<Box<[u8]>, BTreeSet<u64>>,
+    prefixes: BTreeMap<Box<[u8]>, BTreeSet<u64>>,
 }
 
 impl Default for Tracking {
@@ -52,11 +54,65 @@ impl Default for Tracking {
 
 #[derive(Debug)]
 struct Tracker {
-    mode: Mode,
+    mode: Arc<Mode>,
     /// Its own mailbox.
     mailbox: Arc<Mailbox>,
     /// It was told to forget everything, and has read nothing since. Each node tells that its keys were flushed.
     is_blank: bool,
+    /// An invalidation was lost, because the target of its redirection is gone.
+    is_broken: bool,
+}
+
+impl Tracker {
+    /// Whether it gets broadcasts for the keys of this node only, because its client tracks on every primary.
+    fn is_for_own_keys(&self) -> bool {
+        self.mode.broadcast
+            && self.mailbox.port == PortKind::Cluster
+            && !self.mailbox.reads_replicas.load(Relaxed)
+    }
+
+    /// Whether it has asked not to be told of a change that `writer` has made.
+    fn ignores(&self, writer: Option<u64>) -> bool {
+        self.mode.no_loop && writer == Some(self.mailbox.client.id)
+    }
+
+    fn speaks_resp3(&self) -> bool {
+        self.mailbox.client.resp.load(Relaxed) == 3
+    }
+
+    /// Reports that an invalidation could not be delivered to the target of its redirection.
+    fn break_redirect(&mut self, target: u64, now: u64) {
+        self.is_broken = true;
+        if self.speaks_resp3() {
+            let bytes = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{target}\r\n").into_bytes();
+            self.mailbox.put(&Post { bytes, shared: Vec::new() }, Bound::NONE, now);
+        }
+    }
+}
+
+/// A key that has changed.
+#[derive(Debug)]
+pub struct Change {
+    /// The name of the key.
+    pub key: Box<[u8]>,
+    /// The client of this node that has changed it, if that client tracks with NOLOOP.
+    pub writer: Option<u64>,
+}
+
+/// The message that invalidates keys, or all keys: a push of RESP3, or a published message of RESP2.
+pub(super) fn invalidation(keys: Option<&[&[u8]]>, is_push: bool) -> Post {
+    let (head, words): (&[u8], &[&[u8]]) =
+        if is_push { (b">2\r\n", &[b"invalidate"]) } else { (b"*3\r\n", &[b"message", CHANNEL]) };
+    let mut bytes = head.to_vec();
+    words.iter().for_each(|word| reply::bulk(&mut bytes, word));
+    match keys {
+        Some(keys) => {
+            reply::array(&mut bytes, keys.len());
+            keys.iter().for_each(|key| reply::bulk(&mut bytes, key));
+        }
+        None => reply::null_array(&mut bytes, if is_push { Resp::V3 } else { Resp::V2 }),
+    }
+    Post { bytes, shared: Vec::new() }
 }
 
 impl Tracking {
@@ -67,11 +123,11 @@ impl Tracking {
     pub(super) fn remove(&mut self, client: u64) {
         let Some(Tracker { mode, mailbox, .. }) = self.clients.remove(&client) else { return };
         mailbox.subscription_bytes.fetch_sub(prefix_bytes(&mode), Relaxed);
-        for prefix in prefixes(&mode) {
-            if let Some(clients) = self.prefixes.get_mut(&prefix) {
+        for prefix in &mode.prefixes {
+            if let Some(clients) = self.prefixes.get_mut(prefix) {
                 clients.remove(&client);
                 if clients.is_empty() {
-                    self.prefixes.remove(&prefix);
+                    self.prefixes.remove(prefix);
                 }
             }
         }
@@ -79,77 +135,95 @@ impl Tracking {
 }
 
 impl Tables {
-    /// Where a client is told; `None` if that is another one, which is gone or does not listen.
-    fn mailbox_of<'t>(&'t self, tracker: &'t Tracker) -> Option<&'t Arc<Mailbox>> {
-        match tracker.mode.redirect {
-            None => Some(&tracker.mailbox),
-            Some(other) => self.subscribers.get(&other).map(|subscriber| &subscriber.mailbox),
-        }
-    }
-
-    /// Tells a client that a key has changed; `None`: all may have.
-    fn tell_tracker(&self, client: u64, key: Option<&[u8]>, bound: Bound, now: u64) {
+    /// Tells a client, or the target of its redirection, that keys have changed; `None`: all may have.
+    fn tell_tracker(&mut self, client: u64, keys: Option<&[&[u8]]>, bound: Bound, now: u64) {
         let Some(tracker) = self.tracking.clients.get(&client) else { return };
-        let Some(mailbox) = self.mailbox_of(tracker) else { return };
-        let is_push = mailbox.client.resp.load(Relaxed) == 3;
-        let (head, words): (&[u8], &[&[u8]]) = match tracker.mode.redirect {
-            _ if is_push => (b">2\r\n", &[b"invalidate"]),
-            // In RESP2 only a subscriber can tell this from a reply.
-            Some(_) => (b"*3\r\n", &[b"message", CHANNEL]),
-            None => return,
-        };
-        let mut post = Post { bytes: head.to_vec(), shared: Vec::new() };
-        words.iter().for_each(|word| reply::bulk(&mut post.bytes, word));
-        match key {
-            Some(key) => {
-                reply::array(&mut post.bytes, 1);
-                reply::bulk(&mut post.bytes, key);
+        let Some(target) = tracker.mode.redirect else {
+            // `bound` is for subscribers. The event loop of any other client applies the limit of the class `normal`.
+            let bound = if tracker.mailbox.client.subscribes.load(Relaxed) { bound } else { Bound::NONE };
+            if tracker.speaks_resp3() {
+                tracker.mailbox.put(&invalidation(keys, true), bound, now);
             }
-            None => reply::null_array(&mut post.bytes, if is_push { Resp::V3 } else { Resp::V2 }),
+            return;
+        };
+        let is_delivered = match tracker.mode.redirect_node {
+            _ if tracker.is_broken => false,
+            Some(node) => self.tell_remote_target(node, target, keys),
+            None => self.tell_target(target, keys, bound, now),
+        };
+        if !is_delivered && let Some(tracker) = self.tracking.clients.get_mut(&client) {
+            tracker.break_redirect(target, now);
         }
-        // `bound` is for subscribers. The event loop of any other client applies the limit of the class `normal`.
-        mailbox.put(&post, if mailbox.client.subscribes.load(Relaxed) { bound } else { Bound::NONE }, now);
     }
 
-    /// A key has changed; `None`: all may have. `writer` is the client of this node that has changed it.
-    pub(super) fn changed(&mut self, key: Option<&[u8]>, writer: Option<u64>, bound: Bound, now: u64) {
-        let tracking = &mut self.tracking;
-        let told: SmallVec<[u64; 4]> = match key {
-            None => {
-                tracking.forget_reads();
-                let clients = tracking.clients.iter_mut();
-                let told = clients.filter(|(_, tracker)| tracker.mode.broadcast || !tracker.is_blank);
-                told.map(|(client, tracker)| {
-                    tracker.is_blank = true;
-                    *client
-                })
-                .collect()
+    /// Another node has reported that the target of redirections is gone.
+    pub(super) fn break_redirects(&mut self, target: u64, now: u64) {
+        let trackers = self.tracking.clients.values_mut();
+        for tracker in trackers.filter(|tracker| tracker.mode.redirect == Some(target) && !tracker.is_broken)
+        {
+            tracker.break_redirect(target, now);
+        }
+    }
+
+    /// Tells the clients of this node that all keys may have changed.
+    pub(super) fn all_changed(&mut self, bound: Bound, now: u64) {
+        self.tracking.forget_reads();
+        let mut told = Vec::new();
+        for (client, tracker) in &mut self.tracking.clients {
+            if !std::mem::replace(&mut tracker.is_blank, true) || tracker.mode.broadcast {
+                told.push(*client);
             }
-            Some(key) => {
-                let readers = tracking.readers.pop(key).inspect(|_| tracking.read_bytes -= read_bytes(key));
-                let readers = readers.unwrap_or_default();
-                let listening = tracking.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix));
-                readers
-                    .into_iter()
-                    .chain(listening.flat_map(|(_, clients)| clients.iter().copied()))
-                    .collect()
-            }
-        };
-        for client in told {
-            let is_own = key.is_some() && writer == Some(client);
-            if !is_own || self.tracking.clients.get(&client).is_some_and(|tracker| !tracker.mode.no_loop) {
-                self.tell_tracker(client, key, bound, now);
+        }
+        told.into_iter().for_each(|client| self.tell_tracker(client, None, bound, now));
+    }
+
+    /// Invalidates a key for the clients of this node that have read it.
+    fn tell_readers(&mut self, Change { key, writer }: &Change, bound: Bound, now: u64) {
+        let Some(readers) = self.tracking.readers.pop(key) else { return };
+        self.tracking.read_bytes -= read_bytes(key);
+        for client in readers {
+            if self.tracking.clients.get(&client).is_some_and(|tracker| !tracker.ignores(*writer)) {
+                self.tell_tracker(client, Some(&[&**key]), bound, now);
             }
         }
     }
-}
 
-/// The prefixes by which a client is told.
-fn prefixes(mode: &Mode) -> Vec<Box<[u8]>> {
-    match mode {
-        Mode { broadcast: false, .. } => Vec::new(),
-        Mode { prefixes, .. } if prefixes.is_empty() => vec![Box::default()],
-        Mode { prefixes, .. } => prefixes.clone(),
+    /// Sends the clients of this node in broadcast mode one message for each of their prefixes, with its changed keys
+    /// in sorted order. `are_own`: the keys have changed on this node.
+    pub(super) fn broadcast(&mut self, changes: &[Change], are_own: bool, bound: Bound, now: u64) {
+        if changes.is_empty() || self.tracking.prefixes.is_empty() {
+            return;
+        }
+        let mut sorted: Vec<&Change> = changes.iter().collect();
+        sorted.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        let mut messages = Vec::new();
+        for (prefix, clients) in &self.tracking.prefixes {
+            let rest = &sorted[sorted.partition_point(|change| change.key < *prefix)..];
+            let matching = &rest[..rest.partition_point(|change| change.key.starts_with(prefix))];
+            if !matching.is_empty() {
+                messages.extend(clients.iter().map(|client| (*client, matching)));
+            }
+        }
+        for (client, matching) in messages {
+            let tracker = self.tracking.clients.get(&client);
+            let Some(tracker) = tracker.filter(|tracker| are_own || !tracker.is_for_own_keys()) else {
+                continue;
+            };
+            let wanted = matching.iter().filter(|change| !tracker.ignores(change.writer));
+            let mut keys: Vec<&[u8]> = wanted.map(|change| &*change.key).collect();
+            keys.dedup();
+            if !keys.is_empty() {
+                self.tell_tracker(client, Some(&keys), bound, now);
+            }
+        }
+    }
+
+    /// Queues a change for the nodes whose clients track keys. Returns whether there are any.
+    fn tell_tracking_nodes(&mut self, channel: &[u8], key: &[u8]) -> bool {
+        let elsewhere =
+            self.audiences[Kind::Change as usize].get(&b""[..]).map(|audience| &audience.elsewhere);
+        let nodes: SmallVec<[_; 4]> = elsewhere.into_iter().flatten().map(|(node, _)| *node).collect();
+        self.peers.tell(&nodes, |_| Item::message(Kind::Change, channel, &Bytes::copy_from_slice(key)))
     }
 }
 
@@ -175,16 +249,17 @@ pub struct Figures {
 
 impl PubSub {
     /// Begins to tell a client of changes, or does it in another way from now on.
-    pub fn track(&self, client: &Arc<Mailbox>, mode: Mode) -> Result<(), super::TooMany> {
+    pub fn track(&self, client: &Arc<Mailbox>, mode: Arc<Mode>) -> Result<(), super::TooMany> {
         self.subscribe(client, Kind::Change, b"")?;
         let mut tables = lock(&self.tables);
         let id = client.client.id;
         tables.tracking.remove(id);
-        for prefix in prefixes(&mode) {
-            tables.tracking.prefixes.entry(prefix).or_default().insert(id);
+        for prefix in &mode.prefixes {
+            tables.tracking.prefixes.entry(prefix.clone()).or_default().insert(id);
         }
         client.subscription_bytes.fetch_add(prefix_bytes(&mode), Relaxed);
-        tables.tracking.clients.insert(id, Tracker { mode, mailbox: Arc::clone(client), is_blank: false });
+        let tracker = Tracker { mode, mailbox: Arc::clone(client), is_blank: false, is_broken: false };
+        tables.tracking.clients.insert(id, tracker);
         Ok(())
     }
 
@@ -194,11 +269,11 @@ impl PubSub {
         self.unsubscribe(client, Kind::Change, b"");
     }
 
-    /// How a client is told, if it is, and whether another one that is told in its place does not listen.
-    pub fn tracks(&self, client: u64) -> Option<(Mode, bool)> {
+    /// The tracking mode of a client, and whether its redirection is broken.
+    pub fn tracks(&self, client: u64) -> Option<(Arc<Mode>, bool)> {
         let tables = lock(&self.tables);
         let tracker = tables.tracking.clients.get(&client)?;
-        Some((tracker.mode.clone(), tables.mailbox_of(tracker).is_none()))
+        Some((Arc::clone(&tracker.mode), tracker.is_broken))
     }
 
     /// Whether clients of any node want to know of changes.
@@ -235,8 +310,9 @@ impl PubSub {
             && let Some((key, readers)) = tables.tracking.readers.pop_lru()
         {
             tables.tracking.read_bytes -= read_bytes(&key);
-            readers.iter().for_each(|client| tables.tell_tracker(*client, Some(&key), bound, now));
+            readers.iter().for_each(|client| tables.tell_tracker(*client, Some(&[&*key]), bound, now));
         }
+        self.send_redirected(&mut tables);
     }
 
     /// Sets how many bytes the keys that clients have read may take, and forgets them all if no client tracks. Returns the
@@ -250,21 +326,45 @@ impl PubSub {
         tracking.read_bytes
     }
 
-    /// Tells the clients of all nodes that a key has changed; `None`: that all may have.
-    pub fn key_changed(&self, key: Option<&[u8]>, writer: Option<u64>, bound: Bound, now: u64) {
+    /// Invalidates keys for the clients of this node that have read them. [`Self::announce`] must follow.
+    pub fn invalidate_reads(&self, changes: &[Change], bound: Bound, now: u64) {
         let mut tables = lock(&self.tables);
-        tables.changed(key, writer, bound, now);
-        let Tables { audiences, peers, .. } = &mut *tables;
-        let elsewhere = audiences[Kind::Change as usize].get(&b""[..]).map(|audience| &audience.elsewhere);
-        let nodes: SmallVec<[_; 4]> = elsewhere.into_iter().flatten().map(|(node, _)| *node).collect();
-        // Whether it is one key or all is told by the channel.
-        let (channel, text) = if key.is_some() { (ONE, key.unwrap_or_default()) } else { (ALL, &b""[..]) };
-        if peers.tell(&nodes, || {
-            super::Item::message(Kind::Change, channel, &bytes::Bytes::copy_from_slice(text))
-        }) {
-            drop(tables);
+        changes.iter().for_each(|change| tables.tell_readers(change, bound, now));
+        self.send_redirected(&mut tables);
+    }
+
+    /// Announces changed keys to the clients in broadcast mode, and to other nodes.
+    pub fn announce(&self, changes: &[Change], bound: Bound, now: u64) {
+        let mut tables = lock(&self.tables);
+        tables.broadcast(changes, true, bound, now);
+        let mut has_news = tables.peers.take_addressed();
+        for change in changes {
+            has_news |= tables.tell_tracking_nodes(ONE, &change.key);
+        }
+        drop(tables);
+        if has_news {
             self.news.notify_one();
         }
+    }
+
+    /// Tells the clients of all nodes that all keys may have changed.
+    pub fn announce_all(&self, bound: Bound, now: u64) {
+        let mut tables = lock(&self.tables);
+        tables.all_changed(bound, now);
+        if tables.tell_tracking_nodes(ALL, b"") {
+            self.news.notify_one();
+        }
+        self.send_redirected(&mut tables);
+    }
+
+    /// This node is no longer the primary of some keys. Invalidates everything for the clients that get broadcasts for
+    /// its own keys only, because they would miss later changes.
+    pub fn keys_moved_away(&self, bound: Bound, now: u64) {
+        let mut tables = lock(&self.tables);
+        let trackers = tables.tracking.clients.iter().filter(|(_, tracker)| tracker.is_for_own_keys());
+        let clients: Vec<u64> = trackers.map(|(client, _)| *client).collect();
+        clients.into_iter().for_each(|client| tables.tell_tracker(client, None, bound, now));
+        self.send_redirected(&mut tables);
     }
 
     /// Figures for INFO.
@@ -280,8 +380,21 @@ const ONE: &[u8] = b"";
 const ALL: &[u8] = b"all";
 
 impl Tables {
-    /// Another node tells of a change.
-    pub(super) fn hear_change(&mut self, channel: &[u8], key: &[u8], bound: Bound, now: u64) {
-        self.changed((channel == ONE).then_some(key), None, bound, now);
+    /// Another node tells of a change. A changed key is added to `changes`, which the caller broadcasts together.
+    pub(super) fn hear_change(
+        &mut self,
+        channel: &[u8],
+        key: &[u8],
+        changes: &mut Vec<Change>,
+        (bound, now): (Bound, u64),
+    ) {
+        if channel == ONE {
+            let change = Change { key: key.into(), writer: None };
+            self.tell_readers(&change, bound, now);
+            changes.push(change);
+        } else {
+            self.broadcast(&std::mem::take(changes), false, bound, now);
+            self.all_changed(bound, now);
+        }
     }
 }

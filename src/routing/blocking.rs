@@ -244,6 +244,8 @@ impl Router {
         if std::mem::replace(&mut self.serving, true) {
             return;
         }
+        // The changes that follow are made by the blocked clients, not by the client that has woken them.
+        let writer = self.writer.take();
         while let Some(ready) = self.ready.pop_front() {
             let mut after = WaiterId::FIRST;
             loop {
@@ -257,7 +259,7 @@ impl Router {
                 }
             }
         }
-        self.serving = false;
+        (self.serving, self.writer) = (false, writer);
     }
 
     /// Runs the request of the first who waits for a key behind waiter `after`.

@@ -1,5 +1,6 @@
 //! Tells which keys have changed, or were not found: keyspace events.
 
+use ringfort_cluster::Topology;
 use ringfort_protocol::Args;
 
 use super::Router;
@@ -7,19 +8,39 @@ use crate::{
     commands::{
         Command,
         events::{Changes, Event, events},
-        pubsub::Message,
+        pubsub::{Message, Source},
     },
-    pubsub::{Classes, Kind},
+    pubsub::{Change, Classes, Kind},
     store::feed::By,
 };
+
+/// Bytes of changed keys that a router collects before it announces them.
+const UNANNOUNCED_LIMIT: usize = 256 << 10;
+
+/// Changed keys that are not announced yet. They are collected so that a command, a transaction or a script causes one
+/// broadcast invalidation for each prefix.
+#[derive(Debug, Default)]
+pub(super) struct Unannounced {
+    changes: Vec<Change>,
+    bytes: usize,
+}
 
 impl Router {
     /// Tells what a command has changed; without one, what the server has done by itself.
     pub(super) fn tell_changes(&mut self, command: Option<(&Command, Args<'_>)>, changes: &Changes) {
         if self.node.pubsub.any_tracks() {
             let (bound, now) = (self.settings.output_limits.messages(), self.now.boot);
+            let Unannounced { changes: all, bytes } = &mut self.unannounced;
+            let first = all.len();
             for (touched, _) in changes.iter().filter(|(touched, _)| touched.by != By::Miss) {
-                self.node.pubsub.key_changed(Some(&touched.name), self.writer, bound, now);
+                // A key that expires during a command is not that command's change.
+                let writer = self.writer.filter(|_| matches!(touched.by, By::Command | By::Event(_)));
+                *bytes += size_of::<Change>() + touched.name.len();
+                all.push(Change { key: touched.name[..].into(), writer });
+            }
+            self.node.pubsub.invalidate_reads(&all[first..], bound, now);
+            if *bytes > UNANNOUNCED_LIMIT {
+                self.announce_changes();
             }
         }
         if !self.settings.events.any() {
@@ -30,9 +51,27 @@ impl Router {
         }
     }
 
+    /// Announces the collected changes to clients in broadcast mode and to other nodes. Call it before replies are sent.
+    #[inline]
+    pub fn announce_changes(&mut self) {
+        if !self.unannounced.changes.is_empty() {
+            let changes = std::mem::take(&mut self.unannounced).changes;
+            self.node.pubsub.announce(&changes, self.settings.output_limits.messages(), self.now.boot);
+        }
+    }
+
+    /// Invalidates caches that depend on shards which this node served in the topology `before`, and serves no longer.
+    pub(super) fn invalidate_moved(&self, before: &Topology) {
+        let me = Some(self.node.member());
+        let mut shards = before.shards.iter().zip(&self.topology.shards);
+        if self.node.pubsub.any_tracks() && shards.any(|(old, new)| old.primary == me && new.primary != me) {
+            self.node.pubsub.keys_moved_away(self.settings.output_limits.messages(), self.now.boot);
+        }
+    }
+
     /// Tells of one event.
     pub(super) fn tell_event(&mut self, db: u8, key: &[u8], event: Event) {
-        let messages = messages(self.settings.events, db, key, event);
+        let messages = messages_from(self.settings.events, db, key, event, || Source::OwnKey);
         if self.attempt.is_some() {
             // The script may have to begin anew.
             self.published.extend(messages);
@@ -48,24 +87,31 @@ impl Router {
     }
 
     /// All keys may have changed.
-    pub(super) fn tell_all_changed(&self) {
+    pub(super) fn tell_all_changed(&mut self) {
+        self.announce_changes();
         if self.node.pubsub.any_tracks() {
-            self.node.pubsub.key_changed(None, None, self.settings.output_limits.messages(), self.now.boot);
+            self.node.pubsub.announce_all(self.settings.output_limits.messages(), self.now.boot);
         }
     }
 }
 
-/// The messages that tell of an event.
-pub(super) fn messages(
+/// The messages that tell of an event for a key of any node.
+pub(super) fn messages(classes: Classes, db: u8, key: &[u8], event: Event) -> impl Iterator<Item = Message> {
+    messages_from(classes, db, key, event, || Source::Key(key.into()))
+}
+
+fn messages_from(
     classes: Classes,
     db: u8,
     key: &[u8],
     (class, name): Event,
+    source: impl Fn() -> Source,
 ) -> impl Iterator<Item = Message> {
     let message = |channel: Vec<u8>, text: &[u8]| Message {
         kind: Kind::Channel,
         channel,
         text: bytes::Bytes::copy_from_slice(text),
+        source: source(),
     };
     let is_told = classes.has(class);
     let by_key = (is_told && classes.has(Classes::KEYSPACE)).then(|| {

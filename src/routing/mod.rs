@@ -37,6 +37,7 @@ mod participant;
 mod peer;
 mod pending;
 mod released;
+mod remote_clients;
 mod replicated;
 mod room;
 mod routes;
@@ -264,6 +265,7 @@ pub struct Router {
     pub writer: Option<u64>,
     /// Messages that scripts publish when they are done.
     published: Vec<Message>,
+    unannounced: changes::Unannounced,
     /// What sessions asked the loop to do, and to answer later.
     pub for_later: Vec<(Asker, Later)>,
     /// Connections whose command has begun to wait for data.
@@ -385,6 +387,7 @@ impl Router {
             for_control: Vec::new(),
             writer: None,
             published: Vec::new(),
+            unannounced: Default::default(),
             for_later: Vec::new(),
             waiting: Vec::new(),
             dead: Vec::new(),

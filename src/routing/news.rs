@@ -1,6 +1,6 @@
 //! Published messages, and what nodes tell each other about channels ([`pubsub`](crate::pubsub)).
 
-use ringfort_cluster::Member;
+use ringfort_cluster::{Member, NodeId};
 
 use super::{
     Router,
@@ -8,7 +8,7 @@ use super::{
     task::{Step, Steps},
 };
 use crate::{
-    commands::pubsub::{Message, NEWS, heard},
+    commands::pubsub::{Message, NEWS, Source, heard},
     pubsub::Batch,
 };
 
@@ -46,14 +46,29 @@ impl Router {
 
     /// Publishes what scripts have left for the time when they are done.
     pub(super) fn publish_left(&mut self) {
+        self.announce_changes();
         let messages = std::mem::take(&mut self.published);
         self.publish_messages(messages);
     }
 
     pub(super) fn publish_messages(&self, messages: impl IntoIterator<Item = Message>) {
         let (bound, now) = (self.settings.output_limits.messages(), self.now.boot);
-        for Message { kind, channel, text } in messages {
-            self.node.pubsub.publish(kind, &channel, &text, bound, now);
+        for Message { kind, channel, text, source } in messages {
+            self.node.pubsub.publish_for(self.owner_of(&source), kind, &channel, &text, (bound, now));
+        }
+    }
+
+    /// The only node whose cluster port delivers a message; `None` if all do.
+    fn owner_of(&self, source: &Source) -> Option<NodeId> {
+        match source {
+            // Nodes of earlier releases cannot read a message that has an owner.
+            _ if self.topology.is_upgrading() => None,
+            Source::Client => None,
+            Source::OwnKey => Some(self.node.id),
+            Source::Key(key) => {
+                let shard = self.topology.shard(self.node.store.shard_of(self.node.store.key(key).slot));
+                Some(shard.primary.map_or(self.node.id, |primary| primary.node))
+            }
         }
     }
 }

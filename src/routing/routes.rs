@@ -73,6 +73,7 @@ impl Router {
             self.drop_dead_callers(&before);
             self.introduce_anew();
             self.call_back_moved();
+            self.invalidate_moved(&before);
             self.meet();
         }
         self.retry_unrouted();

@@ -118,6 +118,7 @@ impl Router {
         self.turn();
         self.refresh();
         work(self);
+        self.announce_changes();
         self.publish();
     }
 

@@ -338,7 +338,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
             .with_most_clients(most)
             .with_identity(Arc::clone(&identity))
             .with_secrets(secrets),
-        clients: Default::default(),
+        clients: crate::clients::Clients::new(info.member()),
         pubsub: Default::default(),
         stats: Default::default(),
         tallies: Default::default(),

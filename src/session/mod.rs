@@ -187,8 +187,10 @@ impl Session {
         }
         batch.clear();
         router.batch = batch;
-        router.client = 0;
-        self.tell_last();
+        (router.client, router.writer) = (0, None);
+        if !self.is_about_to_wait() {
+            self.tell_last();
+        }
         self.has_more = used < input.len();
         used
     }
@@ -264,6 +266,7 @@ impl Session {
     /// CLIENT PAUSE may be over.
     pub fn resume(&mut self) {
         self.paused = false;
+        self.client.shared.set_paused(false);
     }
 
     /// Whether the next command is to be read now: not after QUIT, not while a command blocks or is paused, and not
@@ -302,10 +305,23 @@ impl Session {
     }
 
     /// Its command has begun to wait for data.
-    pub fn begin_to_wait(&self) {
+    pub fn begin_to_wait(&mut self) {
         if self.blocked_on.is_some() {
             self.client.shared.set_blocked(true);
+            self.tell_last();
         }
+    }
+
+    /// Whether its last command may block and has no reply yet. CLIENT LIST shows such a command only once it blocks or
+    /// is answered, so that CLIENT UNBLOCK works as soon as the command is visible.
+    fn is_about_to_wait(&self) -> bool {
+        self.blocked_on.is_some()
+            && self.last.is_some_and(|last| matches!(last.run, Run::Blocking(_) | Run::Wait))
+    }
+
+    /// Moves invalidations that another client has redirected to this one into its mailbox.
+    pub fn collect_redirected(&mut self, router: &Router) {
+        router.node.pubsub.collect_redirected(&self.client.mailbox(), router.now.boot);
     }
 
     /// Whether its command waits for data. Its socket is read meanwhile, to notice when the client goes.
@@ -358,6 +374,7 @@ impl Session {
             self.blocked_on = None;
             self.awaits_receipt = false;
             self.client.shared.set_blocked(false);
+            self.tell_last();
         }
         self.writes.note(&written);
         if let Some(asked) = asked {
@@ -391,7 +408,8 @@ impl Session {
             && let Ok(command) = checked
             && (holds_up(router.pause, command) || self.exec_writes(command) && router.pause == Pause::Writes)
         {
-            self.paused = true;
+            (self.paused, self.last) = (true, Some(command));
+            self.client.shared.set_paused(true);
             router.paused.push(self.key);
             return false;
         }
@@ -401,7 +419,11 @@ impl Session {
             replies => replies,
         };
         let before = self.client.replies;
-        let discard = matches!(before, Replies::Off | Replies::Skip) || self.client.follows;
+        let pushes = || {
+            checked.as_ref().is_ok_and(|command| commands::pubsub::changes_subscriptions(command))
+                && !self.is_queueing()
+        };
+        let discard = matches!(before, Replies::Off | Replies::Skip) && !pushes() || self.client.follows;
         let mark = self.output.tail().mark();
         match checked {
             Ok(command) if self.queues(command) => self.queue(command, seen, router),
@@ -739,6 +761,7 @@ impl Session {
             router.measure();
         }
         self.speak();
+        self.client.publish_readonly();
         if let Some(later) = later {
             self.awaits_receipt = matches!(later, Later::Confirm { .. });
             let hole = self.output.leave_hole(discard, command, 0);

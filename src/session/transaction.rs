@@ -400,6 +400,7 @@ impl Session {
             // The others hear it soon.
             Some(Later::Confirm { reply, .. }) => out.extend(reply),
             Some(Later::Info(info)) => out.text(info.of_this_node()),
+            Some(Later::Clients(query)) => router.query_clients_in_transaction(query, out),
             // This reply cannot wait for the time that a wrong password costs, so the connection ends with it.
             Some(Later::Fail(_, error)) => {
                 out.error(&error);

@@ -190,7 +190,7 @@ def test_invalidations_count_against_the_output_limit(rig):
     client.send(("HELLO", 3), ("CLIENT", "TRACKING", "ON", "BCAST"))
     rig.until("it tracks", lambda: info(rig.node)["tracking_clients"] == 1)
     key = f"{{{rig.key('local')}}}{key}"
-    assert rig.control.pipeline([("SET", key, 1)] * 800) == ["OK"] * 800
+    assert rig.control.pipeline([("SET", f"{key}{number % 40}", 1) for number in range(800)]) == ["OK"] * 800
     rig.until_over_output_limit(client)
 
 

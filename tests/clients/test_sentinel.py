@@ -1,10 +1,18 @@
 """Clients that know Sentinel find a node, and leave it by themselves when it dies."""
 
+import contextlib
+import pathlib
+import resource
+
 import pytest
 import redis
 from redis.sentinel import Sentinel
 
+from nodes import Cluster, Connection
+
 SENTINEL_DOOR = 20_000
+# As /proc/net/tcp writes it.
+KEEPALIVE_TIMER = "02"
 
 
 @pytest.fixture
@@ -45,3 +53,32 @@ def test_the_port_answers_its_questions_only(cluster, sentinels):
             asked.get("key")
         with pytest.raises(redis.ResponseError, match="use SENTINEL"):
             asked.execute_command("SENTINEL", "FAILOVER", "any name")
+
+
+def test_connections_beyond_a_thousand_count_for_maxclients():
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    with Cluster(1) as cluster, contextlib.ExitStack() as stack:
+        [node] = cluster.nodes
+        admin = stack.enter_context(node.connect())
+        for _ in range(1_010):
+            asker = stack.enter_context(Connection(node.door(SENTINEL_DOOR)))
+            assert asker("PING") == "PONG"
+        assert admin("CONFIG", "SET", "maxclients", 11) == "OK"
+        with Connection(node.door(SENTINEL_DOOR)) as refused:
+            assert str(refused.read()) == "ERR max number of clients reached"
+        cluster.until("the node's end has a keepalive timer", lambda: timer_of_peer(asker) == KEEPALIVE_TIMER)
+        asker.close()
+
+        def is_served():
+            with Connection(node.door(SENTINEL_DOOR)) as again:
+                return again("PING") == "PONG"
+
+        cluster.until("the place is free again", is_served)
+
+
+def timer_of_peer(connection):
+    """The kind of timer that runs for the other end of a loopback connection."""
+    ports = [f"{end[1]:04X}" for end in (connection.socket.getpeername(), connection.socket.getsockname())]
+    rows = (line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines())
+    return next((row[5][:2] for row in rows if [row[1][-4:], row[2][-4:]] == ports), None)

@@ -3,14 +3,17 @@
 //! A connection is selected if it matches all filters. Most filters have an opposite, which begins with `NOT-`. If a
 //! filter is given more than once, the last one counts, except for ids, which add up.
 
-use std::{mem::discriminant, sync::atomic::Ordering};
+use std::{
+    mem::discriminant,
+    sync::{Arc, atomic::Ordering},
+};
 
 use ringfort_protocol::{Args, number};
 
 use super::{flags, yes_or_no};
 use crate::{
     acl::UserId,
-    clients::Shared,
+    clients::{Closed, Shared},
     commands::{CommandError, parse::is},
     node::Node,
     store::DATABASES,
@@ -57,9 +60,12 @@ pub(super) struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Selects the connection from this address.
-    pub(super) fn by_peer(peer: &'a [u8]) -> Self {
-        Self { traits: vec![(true, Trait::Peer(peer))], skip_me: None }
+    /// Reads the filters of a whole CLIENT KILL command. Its oldest form has only an address.
+    pub(super) fn for_kill(args: Args<'a>, node: &Node) -> Result<Self, CommandError> {
+        if args.len() == 3 {
+            return Ok(Self { traits: vec![(true, Trait::Peer(args.at(2)))], skip_me: Some(false) });
+        }
+        Self::parse(args.slice(2..), node)
     }
 
     /// Reads filters up to the end of the arguments.
@@ -99,9 +105,28 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Whether a connection matches at the time `now` of `Clock::boot`. Ignores `skip_me`.
-    pub(super) fn includes(&self, client: &Shared, now: u64) -> bool {
-        self.traits.iter().all(|(holds, what)| what.holds(client, now) == *holds)
+    /// The connections of this node that match at the time `now` of `Clock::boot`, without those that were killed and
+    /// are about to close. Ignores `skip_me`.
+    pub(super) fn select(&self, node: &Node, now: u64) -> Vec<Arc<Shared>> {
+        let mut clients = node.clients.list();
+        clients.retain(|client| {
+            client.closed() != Some(Closed::Killed)
+                && self.traits.iter().all(|(holds, what)| what.holds(client, node, now) == *holds)
+        });
+        clients
+    }
+
+    /// How many of the ids in an `ID` filter may belong to other nodes; `None` without such a filter.
+    pub(super) fn foreign_ids(&self, node: &Node) -> Option<usize> {
+        self.traits.iter().find_map(|wanted| match wanted {
+            (true, Trait::Ids(ids)) => Some(ids.iter().filter(|id| !node.clients.has_issued(**id)).count()),
+            _ => None,
+        })
+    }
+
+    /// Whether there is an `ADDR` filter.
+    pub(super) fn names_address(&self) -> bool {
+        self.traits.iter().any(|wanted| matches!(wanted, (true, Trait::Peer(_))))
     }
 }
 
@@ -186,7 +211,7 @@ fn seconds(value: &[u8], what: &str) -> Result<u64, CommandError> {
 }
 
 impl Trait<'_> {
-    fn holds(&self, client: &Shared, now: u64) -> bool {
+    fn holds(&self, client: &Shared, node: &Node, now: u64) -> bool {
         let seconds_since = |instant: u64| now.saturating_sub(instant) / 1_000_000_000;
         // A text that the client has not set matches nothing, not even an empty filter.
         let is_text = |wanted: &[u8], text: &str| !text.is_empty() && text.as_bytes() == wanted;
@@ -201,7 +226,7 @@ impl Trait<'_> {
             Self::Local(address) => client.local.to_string().as_bytes() == *address,
             Self::User(id) => client.user() == *id,
             Self::Flags(letters) => {
-                let flags = flags(client);
+                let flags = flags(client, node);
                 letters.iter().all(|letter| flags.as_bytes().contains(letter))
             }
             Self::Name(name) => is_text(name, &client.texts().name),

@@ -1,7 +1,8 @@
 //! CLIENT: lists, describes, pauses and closes connections, and changes the settings of one's own.
 
 mod filter;
-mod tracking;
+pub mod remote;
+pub mod tracking;
 
 use std::{
     borrow::Cow,
@@ -10,7 +11,7 @@ use std::{
 
 use ringfort_protocol::Args;
 
-use self::filter::Filter;
+use self::{filter::Filter, remote::Outcome};
 use super::{
     Command, CommandError, Flags, Group,
     connection::{client_name, printable_word},
@@ -20,7 +21,7 @@ use super::{
     session::SessionCx,
 };
 use crate::{
-    clients::{Pause, Replies, Shared, Unblock},
+    clients::{Pause, PortKind, Replies, Shared, Unblock},
     node::Node,
 };
 
@@ -170,12 +171,17 @@ fn info(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
 }
 
 /// The flags of a connection, one letter for each; `N` if it has none.
-fn flags(client: &Shared) -> String {
+fn flags(client: &Shared, node: &Node) -> String {
+    let tracking = node.pubsub.tracks(client.id);
     let marks = [
         ('S', client.replicates.load(Ordering::Relaxed)),
         ('O', client.watches.load(Ordering::Relaxed)),
         ('P', client.subscribes.load(Ordering::Relaxed)),
-        ('b', client.is_blocked()),
+        ('x', client.buffers.queued() >= 0),
+        ('b', client.counts_as_blocked()),
+        ('t', tracking.is_some()),
+        ('R', tracking.as_ref().is_some_and(|(_, is_broken)| *is_broken)),
+        ('B', tracking.as_ref().is_some_and(|(mode, _)| mode.broadcast)),
         ('U', client.peer.tcp().is_none()),
         ('e', client.no_evict.load(Ordering::Relaxed)),
     ];
@@ -196,7 +202,7 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
         "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags} capa={capa} db={db} \
          sub={sub} psub={psub} ssub={ssub} multi={queued} qbuf={input} qbuf-free={input_free} argv-mem={requests} \
          multi-mem={transaction} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={total} events=r cmd={command} \
-         user={user} redir=-1 resp={resp} lib-name={lib_name} lib-ver={lib_ver}\n",
+         user={user} redir={redirect} resp={resp} lib-name={lib_name} lib-ver={lib_ver}\n",
         id = client.id,
         peer = client.peer,
         local = client.local,
@@ -204,7 +210,8 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
         name = texts.name,
         age = seconds(client.since),
         idle = seconds(client.active.load(Ordering::Relaxed)),
-        flags = flags(client),
+        flags = flags(client, node),
+        redirect = tracking::redirect(node.pubsub.tracks(client.id).as_ref().map(|known| &*known.0)),
         db = client.db.load(Ordering::Relaxed),
         queued = buffers.queued(),
         input = buffers.input(),
@@ -224,25 +231,27 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
 /// connection is left out.
 fn chosen(cx: &SessionCx<'_>, filter: &Filter<'_>, skips_me: bool) -> Vec<Arc<Shared>> {
     let me = filter.skip_me.unwrap_or(skips_me).then_some(cx.client.shared.id);
-    let mut clients = cx.node.clients.list();
-    clients.retain(|client| Some(client.id) != me && filter.includes(client, cx.now.boot));
+    let mut clients = filter.select(cx.node, cx.now.boot);
+    clients.retain(|client| Some(client.id) != me);
     clients
+}
+
+fn lines(clients: &[Arc<Shared>], node: &Node, now: u64) -> String {
+    clients.iter().map(|client| line(client, node, now)).collect()
 }
 
 fn list(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let filter = Filter::parse(args.slice(2..), cx.node)?;
-    let lines: String =
-        chosen(cx, &filter, false).iter().map(|client| line(client, cx.node, cx.now.boot)).collect();
-    cx.out.text(&lines);
+    let lines = lines(&chosen(cx, &filter, false), cx.node, cx.now.boot);
+    // Clients of the cluster port ask each node.
+    let is_cluster_wide = cx.client.door == PortKind::Client && filter.foreign_ids(cx.node) != Some(0);
+    remote::finish(cx, args.iter().skip(1), Outcome::Listed(lines), is_cluster_wide);
     Ok(())
 }
 
 fn kill(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    // The oldest form has only an address.
-    let by_address = args.len() == 3;
-    let filter =
-        if by_address { Filter::by_peer(args.at(2)) } else { Filter::parse(args.slice(2..), cx.node)? };
-    let doomed = chosen(cx, &filter, !by_address);
+    let filter = Filter::for_kill(args, cx.node)?;
+    let doomed = chosen(cx, &filter, true);
     for client in &doomed {
         if client.id == cx.client.shared.id {
             cx.client.closing = true;
@@ -250,11 +259,15 @@ fn kill(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
             client.kill();
         }
     }
-    match doomed.len() {
-        0 if by_address => return Err(CommandError::other("ERR No such client")),
-        _ if by_address => cx.out.ok(),
-        killed => cx.out.count(killed),
-    }
+    let (count, foreign_ids) = (doomed.len(), filter.foreign_ids(cx.node));
+    // Clients of different nodes can have the same address, such as a loopback address. A match on this node wins.
+    let is_found = count > 0 && filter.names_address();
+    let is_cluster_wide = foreign_ids.is_some() || cx.client.door == PortKind::Client && !is_found;
+    let outcome = match args.len() {
+        3 => Outcome::Found(is_found),
+        _ => Outcome::Counted { count, most: foreign_ids.map_or(usize::MAX, |foreign| count + foreign) },
+    };
+    remote::finish(cx, args.iter().skip(1), outcome, is_cluster_wide);
     Ok(())
 }
 
@@ -372,6 +385,15 @@ fn unpause(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn unblock(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (id, was_blocked) = unblock_here(cx.node, args)?;
+    let is_foreign = id.is_some_and(|id| !cx.node.clients.has_issued(id));
+    let outcome = Outcome::Counted { count: was_blocked.into(), most: 1 };
+    remote::finish(cx, args.iter().skip(1), outcome, is_foreign);
+    Ok(())
+}
+
+/// Runs CLIENT UNBLOCK on this node. Returns the id unless it is negative, and whether a wait was ended.
+fn unblock_here(node: &Node, args: Args<'_>) -> Result<(Option<u64>, bool), CommandError> {
     if args.len() > 4 {
         return Err(unknown_form(args.at(1), "CLIENT"));
     }
@@ -383,9 +405,8 @@ fn unblock(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         }
     };
     let id = u64::try_from(integer(args.at(2))?).ok();
-    let client = id.and_then(|id| cx.node.clients.get(id));
-    cx.out.flag(client.is_some_and(|client| client.unblock(how)));
-    Ok(())
+    let client = id.and_then(|id| node.clients.get(id));
+    Ok((id, client.is_some_and(|client| client.unblock(how))))
 }
 
 #[cfg(test)]

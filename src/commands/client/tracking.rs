@@ -4,20 +4,27 @@ use std::sync::Arc;
 
 use ringfort_protocol::Args;
 
-use super::yes_or_no;
+use super::{
+    remote::{self, Outcome, accept_redirect},
+    yes_or_no,
+};
 use crate::{
-    clients::tracking::Mode,
+    clients::{Client, tracking::Mode},
     commands::{
         CommandError,
         parse::{integer, is},
         pubsub::TOO_MANY,
         session::SessionCx,
     },
+    node::Node,
 };
+
+pub(super) const NO_TARGET: CommandError =
+    CommandError::other("ERR The client ID you want redirect to does not exist");
 
 pub(super) fn tracking(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let is_on = yes_or_no(args.at(2), "ON", "OFF")?;
-    let mode = parse(args)?;
+    let mut mode = parse(args)?;
     let id = cx.client.shared.id;
     if !is_on {
         cx.node.pubsub.untrack(id);
@@ -25,8 +32,9 @@ pub(super) fn tracking(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), Com
         cx.out.ok();
         return Ok(());
     }
-    if mode.redirect.is_some_and(|other| cx.node.clients.get(other).is_none()) {
-        return Err(CommandError::other("ERR The client ID you want redirect to does not exist"));
+    let foreign = mode.redirect.filter(|target| !cx.node.clients.has_issued(*target));
+    if foreign.is_none() && mode.redirect.is_some_and(|target| !accept_redirect(cx.node, target, false)) {
+        return Err(NO_TARGET);
     }
     if let Some(before) = &cx.client.tracking
         && before.broadcast != mode.broadcast
@@ -50,12 +58,50 @@ pub(super) fn tracking(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), Com
              a different mode.",
         ));
     }
-    let own = cx.client.mailbox();
-    cx.node.pubsub.track(&own, mode.clone()).map_err(|_| TOO_MANY)?;
-    cx.client.tracking = Some(Arc::new(mode));
+    add_prefixes(&mut mode, cx.client.tracking.as_deref())?;
+    if let Some(target) = foreign {
+        let target = target.to_string();
+        let words = [&b"REDIRECT"[..], target.as_bytes()];
+        remote::finish(cx, words.into_iter(), Outcome::Redirected(Arc::new(mode)), true);
+        return Ok(());
+    }
+    start(cx.node, cx.client, Arc::new(mode))?;
     cx.out.ok();
     cx.receipt = cx.node.pubsub.receipt();
     Ok(())
+}
+
+/// Turns tracking on for a client. The target of a redirection must have been found before.
+pub fn start(node: &Node, client: &mut Client, mode: Arc<Mode>) -> Result<(), CommandError> {
+    node.pubsub.track(&client.mailbox(), Arc::clone(&mode)).map_err(|_| TOO_MANY)?;
+    client.tracking = Some(mode);
+    client.publish_readonly();
+    Ok(())
+}
+
+/// Completes the prefixes of a broadcast mode: those of an earlier CLIENT TRACKING stay, and no prefix means all keys.
+fn add_prefixes(mode: &mut Mode, before: Option<&Mode>) -> Result<(), CommandError> {
+    let known = before.map_or(&[][..], |before| &before.prefixes);
+    for new in &mode.prefixes {
+        check_overlap(new, known, "an existing")?;
+    }
+    if mode.broadcast && mode.prefixes.is_empty() {
+        mode.prefixes.push(Box::default());
+    }
+    mode.prefixes.extend_from_slice(known);
+    mode.prefixes.sort();
+    mode.prefixes.dedup();
+    Ok(())
+}
+
+fn check_overlap(one: &[u8], others: &[Box<[u8]>], which: &str) -> Result<(), CommandError> {
+    let Some(other) = others.iter().find(|other| one.starts_with(other) || other.starts_with(one)) else {
+        return Ok(());
+    };
+    let [one, other] = [one, other].map(String::from_utf8_lossy);
+    Err(CommandError::made(format!(
+        "ERR Prefix '{one}' overlaps with {which} prefix '{other}'. Prefixes for a single client must not overlap."
+    )))
 }
 
 fn parse(args: Args<'_>) -> Result<Mode, CommandError> {
@@ -88,17 +134,8 @@ fn parse(args: Args<'_>) -> Result<Mode, CommandError> {
         return Err(CommandError::other("ERR PREFIX option requires BCAST mode to be enabled"));
     }
     for (number, one) in mode.prefixes.iter().enumerate() {
-        if let Some(other) =
-            mode.prefixes[number + 1..].iter().find(|other| one.starts_with(other) || other.starts_with(one))
-        {
-            let [one, other] = [one, other].map(|prefix| String::from_utf8_lossy(prefix));
-            return Err(CommandError::made(format!(
-                "ERR Prefix '{one}' overlaps with another provided prefix '{other}'. Prefixes for a single client must \
-                 not overlap."
-            )));
-        }
+        check_overlap(one, &mode.prefixes[number + 1..], "another provided")?;
     }
-    mode.prefixes.sort();
     Ok(mode)
 }
 
@@ -123,7 +160,7 @@ pub(super) fn info(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandErr
     cx.out.set(flags.len());
     flags.iter().for_each(|flag| cx.out.bulk(flag.as_bytes()));
     cx.out.bulk(b"redirect");
-    cx.out.int(redirect(known.as_ref().map(|known| &known.0)));
+    cx.out.int(redirect(known.as_ref().map(|known| &*known.0)));
     cx.out.bulk(b"prefixes");
     cx.out.array(mode.prefixes.len());
     mode.prefixes.iter().for_each(|prefix| cx.out.bulk(prefix));
@@ -131,7 +168,7 @@ pub(super) fn info(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandErr
 }
 
 /// What Redis says of a redirection: the other client, 0 if there is none, or -1 without tracking.
-fn redirect(mode: Option<&Mode>) -> i64 {
+pub(super) fn redirect(mode: Option<&Mode>) -> i64 {
     mode.map_or(-1, |mode| mode.redirect.unwrap_or(0) as i64)
 }
 

@@ -72,7 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 30] = [
+pub(super) static INTERNAL: [&Command; 31] = [
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,
@@ -95,6 +95,7 @@ pub(super) static INTERNAL: [&Command; 30] = [
     &super::wait::CONFIRMED,
     &super::scripting::KILL,
     &super::info::KEYSPACE,
+    &super::client::remote::REMOTE,
     &super::pubsub::NEWS,
     &super::scripting::PUT,
     &super::scripting::CLEAR,
