@@ -53,8 +53,8 @@ pub enum Find {
 }
 
 /// The words that may stand before the keys of XREAD and XREADGROUP, with the number of operands of each.
-pub(super) const OPTIONS_OF_STREAMS: [(&str, usize); 5] =
-    [("BLOCK", 1), ("COUNT", 1), ("STREAMS", 1), ("GROUP", 2), ("NOACK", 0)];
+pub(super) const OPTIONS_OF_STREAMS: [(&str, usize); 6] =
+    [("BLOCK", 1), ("COUNT", 1), ("STREAMS", 1), ("GROUP", 2), ("NOACK", 0), ("CLAIM", 1)];
 
 /// What a command does to keys, as Redis' key specifications name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

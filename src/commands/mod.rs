@@ -75,7 +75,7 @@ pub use self::{
     error::CommandError,
     keys::{Begin, Find, KeyFlags, KeySpec},
     reply::Reply,
-    streams::{CHECK, UNBALANCED},
+    streams::{CHECK, UNBALANCED, extensions as stream_extensions, replayed as replayed_on_stream},
 };
 pub use crate::config::Limits;
 use crate::store::{Db, Key, Kind};
@@ -536,7 +536,7 @@ pub enum Done {
     Changed,
     /// It changed something and has logged the effects itself.
     Logged,
-    /// It found no data and changed nothing. Its reply is the one for clients that cannot block, as in a transaction.
+    /// It found no data; any change is logged. Its reply is the one for clients that cannot block, as in a transaction.
     Waits,
 }
 

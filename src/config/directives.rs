@@ -380,6 +380,8 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("hll-sparse-max-bytes", size, limits.hll_sparse_max_bytes, 0..=MOST_SPARSE),
     number!("stream-node-max-bytes", size, limits.stream_node_max_bytes, 0..=MOST_BLOCK),
     number!("stream-node-max-entries", integer, limits.stream_node_max_entries, 0..=MOST_ELEMENTS),
+    number!("stream-idmp-duration", integer, limits.stream_idmp_duration, 1..=86_400),
+    number!("stream-idmp-maxsize", integer, limits.stream_idmp_maxsize, 1..=10_000),
     fixed!("list-compress-depth", "0"),
     // Replication and the cluster.
     number!("repl-backlog-size", size, log_budget, 1..=MOST_MEMORY).of_node(),

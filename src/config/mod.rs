@@ -366,6 +366,9 @@ impl Plan {
         if self.replicas.is_some() {
             return Err(Refused::bad("replicas", WAITS));
         }
+        if let Some(name) = self.of_cluster.keys().find(|name| name.starts_with("stream-idmp-")) {
+            return Err(Refused::bad(name, WAITS));
+        }
         match self.of_cluster.get_key_value("maxmemory-clients") {
             Some((name, value)) if value != "0" => {
                 Err(Refused::bad(name, &format!("{WAITS}; until then, set it on each node's cluster port")))

@@ -1,5 +1,5 @@
 //! Encodes values as payloads, uncompressed and in the forms that Redis 7.0 writes. Hashes whose fields have deadlines
-//! are written as Valkey 9 does, as Redis 7.0 has no form for them.
+//! are written as Valkey 9 does, as Redis 7.0 has no form for them, and streams with state of Redis 8 as Redis 8.8 does.
 //!
 //! Large values can be encoded part by part: [`begin`], then [`go_on`] until nothing is left.
 
@@ -30,6 +30,9 @@ pub(super) enum Fields {
 
 /// The payload of a value, without fields that have expired at `now`; `None` for a type that has no payload.
 pub fn encode(value: Value<'_>, now: u64) -> Option<Vec<u8>> {
+    if let Some(extended) = Stream::of(value).filter(|stream| stream.is_extended()) {
+        return Some(stream::encode_extended(extended));
+    }
     let (fields, version) = if has_dated_fields(value, now) {
         (Fields::WithDeadlines, VALKEY_9)
     } else {

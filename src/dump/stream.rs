@@ -1,15 +1,19 @@
 //! Encodes and decodes streams. A payload has the blocks, each as a first id and a listpack; then the stream's counters
 //! and ids; then its groups, each with all of its pending entries and, for each consumer, the ids of those that it
 //! holds.
+//!
+//! The [extended](Stream::is_extended) state of a stream has two encodings. DUMP uses the type of Redis 8.8. Files must
+//! load in older servers, so they have the type of Redis 7.0, with released entries at a consumer with an empty name, and
+//! the rest in a separate field ([`extensions`]). The reader of a file appends that field to the payload.
 
 use std::collections::BTreeMap;
 
 use super::{
-    Error, listpack, types,
+    Error, listpack, seal, types,
     wire::{Reader, put_len, put_string},
 };
 use crate::store::{
-    objects::stream::{Block, Group, Stream, StreamId},
+    objects::stream::{Block, Group, Idempotence, Retention, Stream, StreamId},
     packed::{self, Encoded, Item},
 };
 
@@ -19,6 +23,59 @@ const TEXTS_LIMIT: usize = 256 << 20;
 
 /// Names and values may also have this many times the bytes of the blocks, if that is more than [`TEXTS_LIMIT`].
 const TEXTS_RATIO: usize = 16;
+
+/// The version of the format that has [`types::STREAM_5`].
+const REDIS_8_8: u16 = 14;
+
+/// The name of the field of a file that has the [`extensions`] of the next key. In a payload, it precedes them.
+pub(super) const EXTENSIONS: &[u8; 15] = b"ringfort-stream";
+
+/// The payload of a stream in the type [`types::STREAM_5`].
+pub(super) fn encode_extended(stream: &Stream) -> Vec<u8> {
+    let mut out = vec![types::STREAM_5];
+    put_len(&mut out, stream.blocks().len());
+    stream.blocks().for_each(|(first, block)| put_block(&mut out, first, block));
+    put_rest_as(&mut out, stream, types::STREAM_5);
+    put_idempotence(&mut out, stream.idempotence().unwrap_or(&Idempotence::new(Retention::DEFAULT)));
+    seal(&mut out, REDIS_8_8);
+    out
+}
+
+/// Encodes the state that [`types::STREAM_2`] lacks. For each group: its released entries, and whether it really has a
+/// consumer with an empty name. Then whether the state of idempotent producers follows, and that state.
+pub(super) fn extensions(stream: &Stream) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (_, group) in stream.groups() {
+        put_released(&mut out, group);
+        out.push(group.find(b"").is_some().into());
+    }
+    out.push(stream.idempotence().is_some().into());
+    if let Some(state) = stream.idempotence() {
+        put_idempotence(&mut out, state);
+    }
+    out
+}
+
+fn put_released(out: &mut Vec<u8>, group: &Group) {
+    put_len(out, group.released_len());
+    group.released().for_each(|(id, _)| out.extend_from_slice(&id.to_be_bytes()));
+}
+
+fn put_idempotence(out: &mut Vec<u8>, state: &Idempotence) {
+    put_len(out, state.retention().seconds);
+    put_len(out, state.retention().records);
+    put_len(out, state.producers().len());
+    for (name, producer) in state.producers() {
+        put_string(out, name);
+        put_len(out, producer.records().len());
+        for (message, id) in producer.records() {
+            put_string(out, message);
+            put_id(out, id);
+        }
+    }
+    put_number(out, state.added);
+    put_number(out, state.duplicates);
+}
 
 /// Appends a block of entries, of which this is the first.
 pub(super) fn put_block(out: &mut Vec<u8>, first: StreamId, block: &Block) {
@@ -36,14 +93,18 @@ pub(super) fn put_block(out: &mut Vec<u8>, first: StreamId, block: &Block) {
 /// Appends what follows the blocks of a stream in the type [`types::STREAM_2`], which does not store when a consumer was
 /// last active.
 pub(super) fn put_rest(out: &mut Vec<u8>, stream: &Stream) {
+    put_rest_as(out, stream, types::STREAM_2);
+}
+
+fn put_rest_as(out: &mut Vec<u8>, stream: &Stream, kind: u8) {
     put_number(out, stream.len());
     [stream.last, stream.first(), stream.max_deleted].iter().for_each(|id| put_id(out, *id));
     put_number(out, stream.added.cast_unsigned());
     put_len(out, stream.groups().len());
-    stream.groups().for_each(|(name, group)| put_group(out, name, group));
+    stream.groups().for_each(|(name, group)| put_group(out, name, group, kind));
 }
 
-fn put_group(out: &mut Vec<u8>, name: &[u8], group: &Group) {
+fn put_group(out: &mut Vec<u8>, name: &[u8], group: &Group, kind: u8) {
     put_string(out, name);
     put_id(out, group.last);
     put_number(out, group.read.unwrap_or(-1).cast_unsigned());
@@ -53,12 +114,28 @@ fn put_group(out: &mut Vec<u8>, name: &[u8], group: &Group) {
         out.extend_from_slice(&pending.time.to_le_bytes());
         put_number(out, pending.count);
     }
-    put_len(out, group.consumers().len());
+    // The number of released entries that are written as those of the consumer with an empty name.
+    let lent = if kind == types::STREAM_5 { 0 } else { group.released_len() };
+    let needs_consumer = lent > 0 && group.find(b"").is_none();
+    put_len(out, group.consumers().len() + usize::from(needs_consumer));
+    if needs_consumer {
+        put_string(out, b"");
+        out.extend_from_slice(&0_u64.to_le_bytes());
+        put_released(out, group);
+    }
     for consumer in group.consumers() {
         put_string(out, consumer.name());
         out.extend_from_slice(&consumer.seen.to_le_bytes());
-        put_len(out, consumer.pending().len());
-        consumer.pending().iter().for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
+        if kind == types::STREAM_5 {
+            out.extend_from_slice(&consumer.active.unwrap_or(u64::MAX).to_le_bytes());
+        }
+        let lent = if consumer.name().is_empty() { lent } else { 0 };
+        put_len(out, consumer.pending().len() + lent);
+        let ids = consumer.pending().iter().copied().chain(group.released().take(lent).map(|(id, _)| id));
+        ids.for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
+    }
+    if kind == types::STREAM_5 {
+        put_released(out, group);
     }
 }
 
@@ -106,7 +183,56 @@ pub(super) fn decode(reader: &mut Reader<'_>, kind: u8) -> Result<Stream, Error>
         let group = group(reader, kind, &stream)?;
         sound(stream.add_group(name.as_bytes(&mut buffer), group))?;
     }
+    if kind >= types::STREAM_4 {
+        // Redis writes this state for every stream, used or not.
+        let state = idempotence(reader)?;
+        if state != Idempotence::new(Retention::DEFAULT) {
+            *stream.idempotence_or(Retention::DEFAULT) = state;
+        }
+    } else if kind == types::STREAM_2 && reader.array().as_ref() == Ok(EXTENSIONS) {
+        extend(reader, &mut stream)?;
+    }
     Ok(stream)
+}
+
+/// Decodes [`extensions`], and adds them to the stream.
+fn extend(reader: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Error> {
+    let names: Vec<Vec<u8>> = stream.groups().map(|(name, _)| name.to_vec()).collect();
+    for name in names {
+        let extended = stream.change_group(&name, |group| {
+            for _ in 0..reader.len()? {
+                let id = StreamId::from_be_bytes(reader.array()?);
+                let count = group.pending(id).ok_or(Error::Format)?.count;
+                group.release(id, count);
+            }
+            sound(reader.byte()? != 0 || group.remove_consumer(b"").unwrap_or(0) == 0)
+        });
+        extended.ok_or(Error::Format)??;
+    }
+    if reader.byte()? != 0 {
+        *stream.idempotence_or(Retention::DEFAULT) = idempotence(reader)?;
+    }
+    Ok(())
+}
+
+fn idempotence(reader: &mut Reader<'_>) -> Result<Idempotence, Error> {
+    let mut number = || usize::try_from(reader.len()?).map_err(|_| Error::Format);
+    let retention = Retention { seconds: number()?, records: number()? };
+    sound(
+        Retention::SECONDS.contains(&retention.seconds) && Retention::RECORDS.contains(&retention.records),
+    )?;
+    let mut state = Idempotence::new(retention);
+    for _ in 0..reader.len()? {
+        let (producer, count, mut records) = (reader.text()?, reader.len()?, Vec::new());
+        sound(count <= *Retention::RECORDS.end() as u64)?;
+        for _ in 0..count {
+            records.push((reader.text()?.as_bytes(&mut itoa::Buffer::new()).to_vec(), id(reader)?));
+        }
+        state.record(producer.as_bytes(&mut itoa::Buffer::new()), &records);
+    }
+    (state.added, state.duplicates) = (reader.len()?, reader.len()?);
+    sound(i64::try_from(state.added.max(state.duplicates)).is_ok())?;
+    Ok(state)
 }
 
 fn block(bytes: &[u8]) -> Result<Block, Error> {
@@ -151,13 +277,10 @@ fn group(reader: &mut Reader<'_>, kind: u8, stream: &Stream) -> Result<Group, Er
         }
     }
     if kind >= types::STREAM_5 {
-        // Entries that were given back. XPENDING of Redis shows them with an empty name, so a consumer with this name gets
-        // them. They were delivered at time 0, so whoever claims old entries gets them at once.
         for _ in 0..reader.len()? {
             let id = StreamId::from_be_bytes(reader.array()?);
-            let (time, count) = pending.remove(&id).ok_or(Error::Format)?;
-            let (key, _) = group.find_or_create(b"", time);
-            group.assign(id, key, time, count);
+            let (_, count) = pending.remove(&id).ok_or(Error::Format)?;
+            group.release(id, count);
         }
     }
     sound(pending.is_empty())?;

@@ -441,7 +441,8 @@ fn entries_that_were_given_back_can_be_claimed_at_once() {
     assert_eq!(pending, [(1, 0, 0), (2, 1_798_079_362_219, 1)]);
     let holders: Vec<_> =
         group.consumers().map(|consumer| (consumer.name(), consumer.pending().len())).collect();
-    assert_eq!(holders, [(&b""[..], 1), (b"ann", 1)]);
+    assert_eq!(holders, [(&b"ann"[..], 1)]);
+    assert_eq!(group.released().map(|(id, _)| id.ms).collect::<Vec<_>>(), [1]);
 }
 
 #[test]

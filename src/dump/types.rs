@@ -45,7 +45,7 @@ pub(super) const HASH_2: u8 = 22;
 pub(super) const HASH_METADATA: u8 = 24;
 /// A hash in one listpack, with a deadline after each value: what Redis 7.4 writes.
 pub(super) const HASH_LISTPACK_EX: u8 = 25;
-/// A [`STREAM_3`] and, after it, the messages that producers have sent, which are not read: what Redis 8.6 writes.
+/// A [`STREAM_3`] and, after it, the messages that producers have sent: what Redis 8.6 writes.
 pub(super) const STREAM_4: u8 = 26;
 /// A [`STREAM_4`] whose groups also have the entries that consumers have given back: what Redis 8.8 writes.
 pub(super) const STREAM_5: u8 = 27;

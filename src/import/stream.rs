@@ -360,7 +360,7 @@ impl Stream {
         let db = self.db as u8;
         let leaves_db = self.choice.db.is_some() && reaches_other_databases(command, args);
         if self.choice.pattern.is_none() && self.copied.is_empty() && !leaves_db {
-            return self.push(bytes);
+            return self.push_replayed(args, bytes);
         }
         let end = self.offset + bytes.len() as u64;
         let names: Vec<&[u8]> = command.names(args).collect();
@@ -368,7 +368,7 @@ impl Stream {
             names.iter().map(|name| self.choice.has_name(name) && !self.is_copied(db, name, end)).collect();
         let taken = is_taken.iter().filter(|is_taken| **is_taken).count();
         if taken == names.len() && !leaves_db {
-            return self.push(bytes);
+            return self.push_replayed(args, bytes);
         }
         if taken == 0 && !leaves_db {
             return;
@@ -440,6 +440,16 @@ impl Stream {
         self.copied.insert(key, Some(position));
         self.batch.copied_at = self.batch.copied_at.max(position);
         (self.batch.end, self.batch.db) = (self.offset, self.db);
+    }
+
+    /// Adds a command in a form that the cluster accepts from a client.
+    fn push_replayed(&mut self, args: Args<'_>, bytes: &[u8]) {
+        let Some(replacements) = commands::replayed_on_stream(args) else { return self.push(bytes) };
+        for command in replacements {
+            let mut encoded = Vec::new();
+            encode_command(&mut encoded, command.as_args().iter());
+            self.push(&encoded);
+        }
     }
 
     fn push(&mut self, bytes: &[u8]) {

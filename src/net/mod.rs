@@ -311,6 +311,7 @@ impl EventLoop {
                 router.publish();
                 router.drop_left_links();
                 router.settle_transactions();
+                router.retry_timed();
                 // Nodes of the release before this one know nothing of all this.
                 let leads = index == 0 && !router.is_mixed();
                 if leads {

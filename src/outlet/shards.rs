@@ -180,7 +180,7 @@ impl Shards {
         if self.wants_writes {
             copy.walk_for_copy(start, usize::MAX, |db, key, value, _| {
                 if done.is_ok() {
-                    done = self.translator.deadlines(db, key, value, &mut self.stream);
+                    done = self.translator.remainder(db, key, value, &mut self.stream);
                 }
             });
         }

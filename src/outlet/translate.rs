@@ -7,6 +7,9 @@
 //! | deadlines of hash fields | a script that sets them if the server has such deadlines (Redis 7.4, Valkey 9), and does nothing otherwise |
 //! | `RESTORE` | the commands that rebuild the value, since the payload may be of a newer version |
 //! | `stream.consumer`, `stream.pending` | `XGROUP CREATECONSUMER` and `XCLAIM` |
+//! | `stream.trimmed` | `XDEL` |
+//! | `stream.released` | a script that runs `XNACK`, or else gives the entry to a consumer with an empty name |
+//! | `stream.idmp`, `stream.idmp.record` | a script that runs `XCFGSET` or `XIDMPRECORD` if the server knows it |
 //! | notes on transactions | nothing |
 //!
 //! A flush or a swap of databases is about all keys of one shard. No command of Redis can say that, so the server has to
@@ -23,14 +26,14 @@ use super::{
     stream::{Group, Stream},
 };
 use crate::{
-    commands::rebuild,
+    commands::{rebuild, stream_extensions},
     node::Node,
     replication::apply::{Applier, parse},
     scripting::Libraries,
     store::{
         Shard, Value,
         log::{self, put_encoded},
-        objects::hash::HashRef,
+        objects::{self, hash::HashRef},
         slot_rules,
     },
 };
@@ -43,6 +46,13 @@ const SET_AND_KEEP: &[u8] = b"for i=1,#ARGV,2 do \
     local t=redis.pcall('HPEXPIRETIME',KEYS[1],'FIELDS',1,ARGV[i]) \
     redis.call('HSET',KEYS[1],ARGV[i],ARGV[i+1]) \
     if type(t)=='table' and t[1] and t[1]>0 then redis.call('HPEXPIREAT',KEYS[1],t[1],'FIELDS',1,ARGV[i]) end end";
+
+/// Releases an entry. The arguments are the group, the id and the delivery count. XCLAIM is not run for a deleted entry,
+/// which it would acknowledge.
+const RELEASE: &[u8] = b"local g,i,n=unpack(ARGV) \
+    if type(redis.pcall('XNACK',KEYS[1],g,'FAIL','IDS',1,i,'RETRYCOUNT',n,'FORCE'))=='table' \
+    and #redis.call('XRANGE',KEYS[1],i,i)>0 then \
+    redis.call('XCLAIM',KEYS[1],g,'',0,i,'TIME',0,'RETRYCOUNT',n,'FORCE','JUSTID') end";
 
 /// How many fields one script gets: Lua can pass some thousand arguments.
 const FIELDS_AT_ONCE: usize = 1000;
@@ -71,14 +81,24 @@ impl Translator {
         Ok(())
     }
 
-    /// Appends the deadlines of the fields of a hash to the stream. The file has the rest of its value.
-    pub(super) fn deadlines(
+    /// Appends the parts of a value that the server does not get from the file: the deadlines of hash fields, and the
+    /// extended state of a stream.
+    pub(super) fn remainder(
         &mut self,
         db: u8,
         key: &[u8],
         value: Value<'_>,
         stream: &mut Stream,
     ) -> Result<(), Why> {
+        if let Some(extended) = objects::stream::Stream::of(value).filter(|value| value.is_extended()) {
+            let mut records = Vec::new();
+            stream_extensions(key, extended, &mut |effect| {
+                log::put_record(&mut records, db, effect.iter().copied())
+            });
+            self.group.clear();
+            log::records(&records).try_for_each(|(db, record)| self.record(db, record))?;
+            stream.append(&self.group);
+        }
         if !HashRef::of(value, 0).is_some_and(HashRef::is_dated) {
             return Ok(());
         }
@@ -127,6 +147,21 @@ impl Translator {
                 self.group.add(db, &[b"XGROUP", b"CREATECONSUMER", args.at(1), args.at(2), args.at(3)]);
             }
             (b"stream.pending", 4..) => self.pending(db, args),
+            (b"stream.trimmed", 3..) => {
+                let command: Vec<&[u8]> = std::iter::once(&b"XDEL"[..]).chain(args.iter().skip(1)).collect();
+                self.group.add(db, &command);
+            }
+            (b"stream.released", 3..) => {
+                self.each_pair(db, args, &[b"EVAL", RELEASE, b"1", args.at(1), args.at(2)])
+            }
+            (b"stream.idmp.record", 3..) => {
+                self.each_pair(db, args, &[b"EVAL", IF_KNOWN, b"1", args.at(1), b"XIDMPRECORD", args.at(2)]);
+            }
+            (b"stream.idmp", 4..) => {
+                let options = [&b"IDMP-DURATION"[..], args.at(2), b"IDMP-MAXSIZE", args.at(3)];
+                self.group
+                    .add(db, &[&[b"EVAL", IF_KNOWN, b"1", args.at(1), b"XCFGSET"][..], &options].concat());
+            }
             (name, _) if name.contains(&b'.') => {}
             _ => self.group.add_encoded(db, record),
         }
@@ -172,6 +207,14 @@ impl Translator {
             let [id, time, count] = [entry[0], entry[1], entry[2]];
             let command = [b"XCLAIM", key, group, consumer, b"0", id, b"TIME", time, b"RETRYCOUNT", count];
             self.group.add(db, &[&command[..], &[b"FORCE", b"JUSTID"]].concat());
+        }
+    }
+
+    /// Adds a command for each pair of arguments after the third: `head`, followed by the pair.
+    fn each_pair(&mut self, db: u8, args: Args<'_>, head: &[&[u8]]) {
+        let mut rest = args.iter().skip(3);
+        while let (Some(first), Some(second)) = (rest.next(), rest.next()) {
+            self.group.add(db, &[head, &[first, second]].concat());
         }
     }
 
@@ -256,6 +299,10 @@ mod tests {
             ),
             ("stream.consumer x g c 5 -1", "XGROUP CREATECONSUMER x g c"),
             ("stream.pending x g c 1-1 5 2", "XCLAIM x g c 0 1-1 TIME 5 RETRYCOUNT 2 FORCE JUSTID"),
+            ("stream.trimmed x 1-1 2-1", "XDEL x 1-1 2-1"),
+            ("stream.idmp x 5 7 1 0", "EVAL IF-KNOWN 1 x XCFGSET IDMP-DURATION 5 IDMP-MAXSIZE 7"),
+            ("stream.idmp.record x p m 1-1", "EVAL IF-KNOWN 1 x XIDMPRECORD p m 1-1"),
+            ("stream.idmp.expire x 5 256", ""),
             ("transaction.released 1", ""),
         ] {
             assert_eq!(translated(record).unwrap(), command, "{record}");

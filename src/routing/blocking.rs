@@ -9,9 +9,9 @@
 //! goes to the loop that it came by.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -75,7 +75,12 @@ pub(super) struct Waiter {
     shards: SmallVec<[(ShardId, Epoch); 2]>,
     /// Cleared by whoever serves it or takes it out.
     waits: Mutex<bool>,
+    /// When to run the request again although its keys have not changed, in Unix milliseconds; `u64::MAX`: never.
+    retry_at: AtomicU64,
 }
+
+/// The blocked requests of one loop that have named a time to run again.
+pub(super) type TimedWaiters = Vec<Weak<Waiter>>;
 
 /// A key that has changed, and that somebody waits for.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,6 +166,7 @@ impl Router {
         id: PendingId,
         request: &Request<'_>,
         lasting: Option<&OwnedArgs>,
+        retry_at: Option<u64>,
         shards: &mut [MutexGuard<'_, Shard>],
     ) -> Result<(), CommandError> {
         let Some(pending) = self.pending.get_mut(id) else { return Ok(()) };
@@ -178,6 +184,7 @@ impl Router {
             request: Arc::clone(&pending.request),
             shards: shards.iter().map(epoch).collect(),
             waits: Mutex::new(true),
+            retry_at: AtomicU64::new(retry_at.unwrap_or(u64::MAX)),
         });
         let bytes = self.pending.blocked_bytes + waiter.bytes();
         let (Some(blocking), true) =
@@ -193,9 +200,33 @@ impl Router {
         }
         lock(&self.parking.waiters).insert(waiter.id, Arc::clone(&waiter));
         self.node.parked.fetch_add(1, Ordering::Relaxed);
+        if retry_at.is_some() {
+            self.timed.push(Arc::downgrade(&waiter));
+        }
         self.set_state(id, State::Blocked(waiter));
         self.tell_that_it_waits(asker, true, lasting.map(OwnedArgs::as_args));
         Ok(())
+    }
+
+    /// Runs the blocked requests again whose time for a retry has come.
+    pub fn retry_timed(&mut self) {
+        let (now, store, mut due) = (self.now.wall, &self.node.store, BTreeSet::new());
+        self.timed.retain(|waiter| {
+            let Some(waiter) = waiter.upgrade() else { return false };
+            if waiter.retry_at.load(Ordering::Relaxed) <= now {
+                // The attempts on its keys set the next time.
+                waiter.retry_at.store(u64::MAX, Ordering::Relaxed);
+                let db = waiter.request.db;
+                let ready =
+                    |key: Key<'_>| Ready { shard: store.shard_of(key.slot), key: ChangedKey::new(db, key) };
+                due.extend(waiter.keys(store).map(ready));
+            }
+            true
+        });
+        if !due.is_empty() {
+            self.ready.extend(due);
+            self.serve_ready();
+        }
     }
 
     /// Takes a request out that waits here: it will not be served. Returns `false` if it has been served meanwhile.
@@ -328,6 +359,7 @@ impl Router {
             let mut cx = Cx { db: opened, keys: &keys, out: &mut out, random, limits, waited: true };
             let done = dispatch::run(handler, &mut cx, request.args);
             self.lookups.add(cx.db.lookups());
+            waiter.retry_at.fetch_min(cx.db.retry_at.unwrap_or(u64::MAX), Ordering::Relaxed);
             let served = done != Done::Waits;
             *waits = !served;
             drop(waits);

@@ -349,6 +349,7 @@ impl Router {
             Run::Blocking(blocking) if waits => (blocking.lasting)(&cx, request.args),
             _ => None,
         };
+        let retry_at = cx.db.retry_at;
         // Without an id to wait by, it is run once more, and tells then what it has not found.
         if waits && id.is_none() {
             cx.db.forget_misses();
@@ -359,7 +360,7 @@ impl Router {
             out.rewind(mark);
             // Under the locks: whoever changes a key after this finds it parked.
             if let Some(id) = id
-                && let Err(error) = self.block(id, request, lasting.as_ref(), &mut guards)
+                && let Err(error) = self.block(id, request, lasting.as_ref(), retry_at, &mut guards)
             {
                 out.error(&error);
                 waits = false;

@@ -343,6 +343,7 @@ pub struct Router {
     ready: VecDeque<blocking::Ready>,
     /// Those of them whose shards were not served: for another time.
     put_off: BTreeSet<blocking::Ready>,
+    timed: blocking::TimedWaiters,
     serving: bool,
     /// The request of a client's connection that may wait for data or for replicas.
     client_waits: HashMap<ConnKey, PendingId, FxBuildHasher>,
@@ -424,6 +425,7 @@ impl Router {
             index,
             ready: VecDeque::new(),
             put_off: BTreeSet::new(),
+            timed: Vec::new(),
             serving: false,
             client_waits: HashMap::default(),
             deadlines: BTreeSet::new(),

@@ -70,6 +70,9 @@ pub struct Db<'a> {
     pub number: u8,
     /// The time, in Unix milliseconds; 0 where effects are applied, so that nothing expires by this node's clock.
     pub now: u64,
+    /// Set by a command that blocks, and that may find data at this Unix time in milliseconds although its keys do not
+    /// change. `u64::MAX` means that a later attempt may name a time.
+    pub retry_at: Option<u64>,
     access: Access,
     lookups: Lookups,
 }
@@ -103,7 +106,7 @@ impl Lookups {
 impl<'a> Db<'a> {
     /// Opens database `number` of the locked shards.
     pub fn new(locked: Locked<'a>, number: u8, now: u64, access: Access) -> Self {
-        Self { locked, number, now, access, lookups: Lookups::default() }
+        Self { locked, number, now, retry_at: None, access, lookups: Lookups::default() }
     }
 
     /// What the look-ups so far have found.

@@ -76,6 +76,13 @@ pub struct ChangedKey {
     pub name: Box<[u8]>,
 }
 
+impl ChangedKey {
+    /// Names a key whose blocked requests are to run again.
+    pub fn new(db: u8, key: Key<'_>) -> Self {
+        Self { db, hash: key.hash, name: key.bytes.into() }
+    }
+}
+
 /// The requests that wait for one key: each for a value of one type, or for any change if that is `None`.
 #[derive(Debug)]
 struct Queue {

@@ -204,6 +204,37 @@ def test_nodes_are_replaced_one_by_one_and_back_and_clients_do_not_notice(releas
         print(f"\nupgrade: {total} writes acknowledged, {checked} had to be there and were")
 
 
+def test_stream_state_that_older_nodes_lack_waits_for_the_upgrade(released):
+    old, new = released.nodes[:2]
+    replace(released, new, binary(), [])
+    applied = 0
+    with new.connect() as call, old.connect() as other:
+        for key in (f"stream:{number}" for number in range(40)):
+            call.pipeline([("XADD", key, number, "f", "v") for number in range(1, 7)])
+            assert call("XGROUP", "CREATE", key, "g", 0) == "OK"
+            call("XREADGROUP", "GROUP", "g", "ann", "STREAMS", key, ">")
+            # A primary of the earlier release does not know the command.
+            if isinstance(call("XACKDEL", key, "g", "DELREF", "IDS", 1, 2), ErrorReply):
+                continue
+            applied += 1
+            assert call("XACK", key, "g", 1, 4) == 2
+            assert call("XTRIM", key, "MAXLEN", 0, "ACKED") == 2
+            assert call("XADD", key, "KEEPREF", "MAXLEN", 3, 7, "f", "v") == b"7-0"
+            assert len(call("XREADGROUP", "GROUP", "g", "bob", "CLAIM", 0, "STREAMS", key, ">")[0][1]) == 3
+            for command in (
+                ("XNACK", key, "g", "FAIL", "IDS", 1, 5),
+                ("XADD", key, "IDMP", "p", "m", "*", "f", "v"),
+                ("XCFGSET", key, "IDMP-MAXSIZE", 5),
+                ("XIDMPRECORD", key, "p", "m", 5),
+            ):
+                assert "all nodes of the cluster run this release" in str(call(*command)), command
+            last = key
+        assert applied > 0
+        expected = other("XRANGE", last, "-", "+"), other("XPENDING", last, "g")
+        released.operate(old, "drain", new.name)
+        assert (other("XRANGE", last, "-", "+"), other("XPENDING", last, "g")) == expected
+
+
 def test_new_nodes_of_each_release_join_through_a_node_of_the_other(released):
     through = released.nodes[0]
     for program in (binary(), RELEASED):

@@ -165,7 +165,13 @@ fn put(edit: &mut Edit<'_, '_>, decoded: Decoded, limits: &Limits) {
                 edit::hash::set_deadline(edit, field, deadline, &hashes::hash_limits(limits));
             }
         }
-        Decoded::Stream(stream) => edit.put_object(Object::Stream(stream), None),
+        Decoded::Stream(mut stream) => {
+            // Older nodes read the payload like this, and could not apply the effects that copy the extended state.
+            if limits.upgrade.is_running() {
+                stream.remove_extensions();
+            }
+            edit.put_object(Object::Stream(stream), None);
+        }
         Decoded::ZSet(members, scores) => {
             let sorted = in_order(&members, &scores);
             edit::zset::store(

@@ -4,8 +4,10 @@ use ringfort_protocol::Args;
 
 use super::{
     WRITE, block_limit, change,
+    idempotence::{self, Origin},
     ids::{self, Wanted},
-    stream_of,
+    references::References,
+    require_upgraded, stream_of,
     trim::{TrimParser, Trimming},
     write_id,
 };
@@ -29,8 +31,11 @@ pub(super) const XADD: Command = Command {
 };
 
 /// The arguments between the key and the first field.
-struct Options {
+struct Options<'a> {
     trimming: Option<Trimming>,
+    /// There was a KEEPREF, DELREF or ACKED.
+    has_references: bool,
+    origin: Option<Origin<'a>>,
     /// A missing stream is not created.
     existing_only: bool,
     /// `None` for `*`: the server chooses the id.
@@ -39,21 +44,28 @@ struct Options {
     fields: usize,
 }
 
-impl Options {
-    fn parse(args: Args<'_>, limits: &Limits) -> Result<Self, CommandError> {
+impl<'a> Options<'a> {
+    fn parse(args: Args<'a>, limits: &Limits) -> Result<Self, CommandError> {
         let mut trim = TrimParser::default();
-        let (mut existing_only, mut id, mut at) = (false, None, 2);
+        let (mut existing_only, mut id, mut origin, mut at) = (false, None, None, 2);
         while let Some(word) = args.get(at).filter(|word| *word != b"*") {
             if let Some(next) = trim.option(args, at)? {
+                at = next;
+            } else if let Some(next) = Origin::option(&mut origin, args, at)? {
                 at = next;
             } else if parse::is(word, "nomkstream") {
                 existing_only = true;
                 at += 1;
             } else {
                 id = Some(ids::wanted(word)?);
+                if origin.is_some() {
+                    let text = "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs";
+                    return Err(CommandError::other(text));
+                }
                 break;
             }
         }
+        let has_references = trim.has_references();
         let trimming = trim.end(limits)?;
         let fields = at + 1;
         let texts = args.len().saturating_sub(fields);
@@ -63,7 +75,7 @@ impl Options {
         if id == Some(Wanted::Full(StreamId::MIN)) {
             return Err(CommandError::other("ERR The ID specified in XADD must be greater than 0-0"));
         }
-        Ok(Self { trimming, existing_only, id, fields })
+        Ok(Self { trimming, has_references, origin, existing_only, id, fields })
     }
 }
 
@@ -77,6 +89,19 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         cx.out.null();
         return Ok(Done::Unchanged);
     }
+    let records = stream.and_then(|stream| stream.idempotence());
+    let origin = options.origin.map(|origin| (origin.producer, origin.message(fields)));
+    if let Some((producer, message)) = &origin {
+        require_upgraded(cx.limits, "XADD with IDMP or IDMPAUTO")?;
+        if let Some(id) = records.and_then(|records| records.find(producer, message, now)) {
+            idempotence::count_duplicate(&mut edit);
+            // A duplicate causes no keyspace event.
+            cx.db.untouch();
+            write_id(cx.out, id);
+            return Ok(Done::Logged);
+        }
+    }
+    let has_records = records.is_some();
     let last = stream.map_or(StreamId::MIN, |stream| stream.last);
     if last == StreamId::MAX {
         let text = "ERR The stream has exhausted the last possible ID, unable to add more items";
@@ -92,9 +117,10 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         edit.put_object(Object::Stream(Box::default()), None);
     }
     let before = stream_of(edit.value())?.map_or(0, |stream| stream.len());
+    let plain = options.trimming.filter(|trimming| trimming.references == References::Keep);
     let left = change(&mut edit, |stream| {
         stream.add(id, fields.iter(), limit);
-        if let Some(trimming) = options.trimming {
+        if let Some(trimming) = plain {
             trimming.apply(stream);
         }
         stream.len()
@@ -104,17 +130,28 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     }
     write_id(cx.out, id);
     let is_exact = options.trimming.is_none_or(|trimming| !trimming.whole_blocks);
-    if is_exact && matches!(options.id, Some(Wanted::Full(_))) {
+    if is_exact && !options.has_references && !has_records && matches!(options.id, Some(Wanted::Full(_))) {
         return Ok(Done::Changed);
     }
-    let (id, mut number) = (id.text(), itoa::Buffer::new());
+    let (text, mut number) = (id.text(), itoa::Buffer::new());
     let mut effect = vec![&b"XADD"[..], edit.key().bytes];
-    if options.trimming.is_some() {
+    if plain.is_some() {
         effect.extend([&b"MAXLEN"[..], b"=", number.format(left.unwrap_or_default()).as_bytes()]);
     }
-    effect.push(id.as_bytes());
+    effect.push(text.as_bytes());
     effect.extend(fields.iter());
     edit.log(&effect);
+    if has_records {
+        idempotence::expire(&mut edit, now);
+    }
+    if let Some((producer, message)) = &origin {
+        idempotence::record(&mut edit, cx.limits, producer, message, id);
+    }
+    if let Some(trimming) = options.trimming.filter(|_| plain.is_none())
+        && trimming.apply_with_references(&mut edit, cx.limits) > 0
+    {
+        edit.tell("xtrim");
+    }
     Ok(Done::Logged)
 }
 

@@ -5,6 +5,7 @@ use ringfort_protocol::Args;
 use super::{
     WRITE, change_group,
     effects::{self, Delivery, counted},
+    groups::note_request,
     ids, no_group, stream_of, write_entry, write_id,
 };
 use crate::{
@@ -97,7 +98,7 @@ impl Claim<'_> {
         let before = match pending {
             Some(pending) => {
                 let idle = self.now.cast_signed().wrapping_sub(pending.time.cast_signed());
-                if self.min_idle > 0 && idle < self.min_idle {
+                if self.min_idle > 0 && !pending.is_released() && idle < self.min_idle {
                     return None;
                 }
                 pending.count
@@ -109,12 +110,15 @@ impl Claim<'_> {
         Some(Delivery { id, time: self.time, count })
     }
 
-    fn log(&self, edit: &mut Edit<'_, '_>, outcome: &Outcome, last: StreamId) {
+    /// Logs the outcome. The consumer is created even if it got nothing. Returns whether anything was logged.
+    fn log(&self, edit: &mut Edit<'_, '_>, outcome: &Outcome, last: StreamId) -> bool {
         effects::acknowledged(edit, self.group, &outcome.gone);
         effects::claimed(edit, self.group, self.consumer, &outcome.claimed, last);
         if self.time != self.now && !outcome.claimed.is_empty() {
             effects::log_consumer(edit, self.group, self.consumer);
         }
+        let is_new = outcome.claimed.is_empty() && note_request(edit, self.group, self.consumer, self.now);
+        is_new || !outcome.claimed.is_empty() || !outcome.gone.is_empty()
     }
 }
 
@@ -198,12 +202,11 @@ fn xclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         ids.iter().for_each(|id| claim.claim(&mut edit, out, *id, &mut outcome));
         outcome.claimed.len()
     });
-    claim.log(&mut edit, &outcome, last);
+    let has_logged = claim.log(&mut edit, &outcome, last);
     if has_moved && outcome.claimed.is_empty() {
         effects::read(&mut edit, claim.group, last, read);
     }
-    let has_changed = has_moved || !outcome.claimed.is_empty() || !outcome.gone.is_empty();
-    Ok(if has_changed { Done::Logged } else { Done::Unchanged })
+    Ok(if has_moved || has_logged { Done::Logged } else { Done::Unchanged })
 }
 
 fn xautoclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
@@ -246,9 +249,7 @@ fn xautoclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     out.bytes.extend_from_slice(&entries.bytes);
     out.array(outcome.gone.len());
     outcome.gone.iter().for_each(|id| write_id(out, *id));
-    claim.log(&mut edit, &outcome, last);
-    let has_changed = !outcome.claimed.is_empty() || !outcome.gone.is_empty();
-    Ok(if has_changed { Done::Logged } else { Done::Unchanged })
+    Ok(if claim.log(&mut edit, &outcome, last) { Done::Logged } else { Done::Unchanged })
 }
 
 /// Reads the options of XAUTOCLAIM: the maximum number of entries, and whether the reply has only ids.

@@ -5,13 +5,13 @@ use super::{
     change_group,
     effects::{self, Delivery, counted},
     read::write_name,
-    write_entry, write_id,
+    write_entry, write_id, write_id_and_fields,
 };
 use crate::{
     commands::Reply,
     store::{
         Edit,
-        objects::stream::{Group, Stream, StreamId},
+        objects::stream::{Entry, Group, Pending, Stream, StreamId},
     },
 };
 
@@ -24,27 +24,43 @@ pub(super) struct Reader<'a> {
     pub no_ack: bool,
     /// Maximum number of entries of each stream.
     pub most: usize,
+    /// `CLAIM`: pending entries that are idle for this many milliseconds are delivered before new ones.
+    pub min_idle: Option<u64>,
     pub now: u64,
 }
 
 impl Reader<'_> {
-    /// Delivers entries that are new to the group, and writes them. Returns whether there are any.
+    /// Delivers idle entries if the consumer claims them, then entries that are new to the group, and writes them.
+    /// Returns whether there are any.
     pub(super) fn deliver(self, edit: &mut Edit<'_, '_>, out: &mut Reply) -> bool {
         let key = edit.key();
+        if self.min_idle.is_some() && self.group_of(edit).is_some_and(Group::lacks_claim_order) {
+            change_group(edit, self.group, Group::build_claim_order);
+        }
         let Some((stream, group)) = self.find(edit) else { return false };
-        let Some(start) = group.last.next().filter(|_| stream.top() > Some(group.last)) else { return false };
+        let start = group.last.next().filter(|_| stream.top() > Some(group.last));
+        let claimed: Vec<_> = self.claimable(stream, group).take(self.most).collect();
+        if start.is_none() && claimed.is_empty() {
+            return false;
+        }
         let (mut given, mut last, mut read) = (Vec::new(), group.last, group.read);
         write_name(out, key);
         out.array_of(|out| {
-            for entry in stream.range(start, StreamId::MAX).take(self.most) {
+            for (entry, pending) in &claimed {
+                given.push(Delivery { id: entry.id, time: self.now, count: counted(pending.count) });
+                self.write(out, entry, self.now.saturating_sub(pending.time), pending.count);
+            }
+            let new = start.into_iter().flat_map(|start| stream.range(start, StreamId::MAX));
+            for entry in new.take(self.most - claimed.len()) {
                 read = stream.read_up_to(entry.id, last, read);
                 last = entry.id;
                 given.push(Delivery { id: entry.id, time: self.now, count: 1 });
-                write_entry(out, &entry);
+                self.write(out, &entry, 0, 0);
             }
             given.len()
         });
-        let pending = if self.no_ack { &[] } else { given.as_slice() };
+        // NOACK does not apply to claimed entries.
+        let pending = if self.no_ack { &given[..claimed.len()] } else { given.as_slice() };
         let is_new = self.give(edit, pending, !pending.is_empty());
         change_group(edit, self.group, |group| (group.last, group.read) = (last, read));
         if pending.is_empty() && is_new {
@@ -53,6 +69,40 @@ impl Reader<'_> {
         effects::claimed(edit, self.group, self.consumer, pending, last);
         effects::read(edit, self.group, last, read);
         true
+    }
+
+    /// The pending entries that `CLAIM` takes now. Entries that were deleted from the stream are skipped.
+    fn claimable<'s>(
+        &self,
+        stream: &'s Stream,
+        group: &'s Group,
+    ) -> impl Iterator<Item = (Entry<'s>, Pending)> {
+        let latest = self.min_idle.and_then(|idle| self.now.checked_sub(idle));
+        let idle = group.in_claim_order().take_while(move |(_, pending)| Some(pending.time) <= latest);
+        idle.filter_map(|(id, pending)| Some((stream.get(id)?, pending)))
+    }
+
+    /// When the next pending entry will be idle for long enough; `u64::MAX` if none will. `None` without `CLAIM`.
+    pub(super) fn next_claim(&self, edit: &Edit<'_, '_>) -> Option<u64> {
+        let idle = self.min_idle?;
+        let mut times =
+            self.group_of(edit)?.in_claim_order().map(|(_, pending)| pending.time.saturating_add(idle));
+        Some(times.find(|time| *time > self.now).unwrap_or(u64::MAX))
+    }
+
+    /// Writes an entry. With `CLAIM`, its idle time and its number of earlier deliveries follow.
+    fn write(&self, out: &mut Reply, entry: &Entry<'_>, idle: u64, deliveries: u64) {
+        if self.min_idle.is_none() {
+            return write_entry(out, entry);
+        }
+        out.array(4);
+        write_id_and_fields(out, entry);
+        out.int(idle.cast_signed());
+        out.int(deliveries.cast_signed());
+    }
+
+    fn group_of<'e>(&self, edit: &'e Edit<'_, '_>) -> Option<&'e Group> {
+        edit.value().and_then(Stream::of)?.group(self.group)
     }
 
     /// Delivers the consumer's pending entries behind an id once more, and writes them. Returns whether the group

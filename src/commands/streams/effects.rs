@@ -6,7 +6,7 @@ use crate::store::{
 };
 
 /// Maximum number of ids in one effect.
-const CHUNK: usize = 64;
+pub(super) const CHUNK: usize = 64;
 
 /// An entry that was delivered to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,11 +54,37 @@ pub(super) fn read(edit: &mut Edit<'_, '_>, group: &[u8], last: StreamId, read: 
 
 /// Logs that entries are no longer pending.
 pub(super) fn acknowledged(edit: &mut Edit<'_, '_>, group: &[u8], ids: &[StreamId]) {
+    with_ids(edit, b"XACK", Some(group), ids);
+}
+
+/// Logs effects of the form `name key [group] id…`.
+pub(super) fn with_ids(edit: &mut Edit<'_, '_>, name: &[u8], group: Option<&[u8]>, ids: &[StreamId]) {
     for chunk in ids.chunks(CHUNK) {
         let ids: Vec<_> = chunk.iter().map(|id| id.text()).collect();
-        let mut effect = vec![&b"XACK"[..], edit.key().bytes, group];
+        let mut effect = vec![name, edit.key().bytes];
+        effect.extend(group);
         effect.extend(ids.iter().map(|id| id.as_bytes()));
         edit.log(&effect);
+    }
+}
+
+/// Passes the effects that release entries, each with its delivery count, to `emit`.
+pub(super) fn released(
+    key: &[u8],
+    group: &[u8],
+    entries: impl Iterator<Item = (StreamId, u64)>,
+    emit: &mut dyn FnMut(&[&[u8]]),
+) {
+    let mut entries = entries.peekable();
+    while entries.peek().is_some() {
+        let parts: Vec<String> = entries
+            .by_ref()
+            .take(CHUNK)
+            .flat_map(|(id, count)| [id.to_string(), count.to_string()])
+            .collect();
+        let mut effect = vec![super::restore::RELEASED.name.as_bytes(), key, group];
+        effect.extend(parts.iter().map(String::as_bytes));
+        emit(&effect);
     }
 }
 

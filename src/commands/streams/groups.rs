@@ -192,6 +192,21 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     Ok(Done::Changed)
 }
 
+/// Notes that a consumer has asked for entries without getting any, and creates it if it does not exist. Returns whether
+/// it was created; only that is logged.
+pub(super) fn note_request(edit: &mut Edit<'_, '_>, group: &[u8], consumer: &[u8], now: u64) -> bool {
+    let is_new = change_group(edit, group, |group| {
+        let (key, is_new) = group.find_or_create(consumer, now);
+        group.consumer_mut(key).seen = now;
+        is_new
+    }) == Some(true);
+    if is_new {
+        effects::log_consumer(edit, group, consumer);
+        edit.tell("xgroup-createconsumer");
+    }
+    is_new
+}
+
 /// The stream of the key. Fails if there is none, or, with `and_group`, if it does not have the group.
 fn existing<'e>(edit: &'e Edit<'_, '_>, args: Args<'_>, and_group: bool) -> Result<&'e Stream, CommandError> {
     let stream = stream_of(edit.value())?.ok_or_else(no_stream)?;

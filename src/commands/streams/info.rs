@@ -1,4 +1,7 @@
 //! XINFO: describes a stream, its consumer groups and their consumers.
+//!
+//! The fields that only Redis 8 has appear only for streams that use XNACK or idempotent producers, so that programs which
+//! read the reply by position keep working.
 
 use ringfort_protocol::Args;
 
@@ -27,8 +30,8 @@ const STREAM: Command = Command {
     run: Run::Data(|cx, args| {
         let stream = stream_of(cx.db.read(cx.keys[0]))?.ok_or(CommandError::NoSuchKey)?;
         match parse_full(args)? {
-            None => write_stream(cx.out, stream),
-            Some(most) => write_full(cx.out, stream, most),
+            None => write_stream(cx.out, stream, cx.db.now),
+            Some(most) => write_full(cx.out, stream, most, cx.db.now),
         }
         Ok(Done::Read)
     }),
@@ -113,9 +116,8 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
     Ok(Some(if most == 0 { usize::MAX } else { most }))
 }
 
-fn write_stream(out: &mut Reply, stream: &Stream) {
-    out.map(10);
-    write_head(out, stream);
+fn write_stream(out: &mut Reply, stream: &Stream, now: u64) {
+    write_head(out, stream, 3, now);
     number(out, "groups", stream.groups().len() as i64);
     let edge = |out: &mut Reply, name: &str, entry: Option<Entry<'_>>| {
         out.bulk(name.as_bytes());
@@ -128,25 +130,28 @@ fn write_stream(out: &mut Reply, stream: &Stream) {
     edge(out, "last-entry", stream.range_back(StreamId::MIN, StreamId::MAX).next());
 }
 
-fn write_full(out: &mut Reply, stream: &Stream, most: usize) {
-    out.map(9);
-    write_head(out, stream);
+fn write_full(out: &mut Reply, stream: &Stream, most: usize, now: u64) {
+    let is_extended = stream.is_extended();
+    write_head(out, stream, 2, now);
     out.bulk(b"entries");
     write_entries(out, stream.range(StreamId::MIN, StreamId::MAX), most);
     out.bulk(b"groups");
     out.array(stream.groups().len());
     for (name, group) in stream.groups() {
-        out.map(7);
+        out.map(7 + usize::from(is_extended));
         out.bulk(b"name");
         out.bulk(name);
         write_progress(out, stream, group);
         number(out, "pel-count", group.pending_len() as i64);
+        if is_extended {
+            number(out, "nacked-count", group.released_len() as i64);
+        }
         out.bulk(b"pending");
         out.array(group.pending_len().min(most));
         for (id, pending) in group.pending_in(..).take(most) {
             out.array(4);
             write_id(out, id);
-            out.bulk(group.owner(pending).name());
+            out.bulk(group.owner_name(pending));
             out.int(pending.time.cast_signed());
             out.int(pending.count.cast_signed());
         }
@@ -175,8 +180,10 @@ fn write_consumer(out: &mut Reply, group: &Group, consumer: &Consumer, most: usi
 }
 
 /// Writes the fields with which both forms of XINFO STREAM begin. The blocks of a stream are reported as the keys of
-/// Redis' radix tree. This server keeps them in another structure, which counts as one more node.
-fn write_head(out: &mut Reply, stream: &Stream) {
+/// Redis' radix tree. This server keeps them in another structure, which counts as one more node. `more`
+/// fields must follow.
+fn write_head(out: &mut Reply, stream: &Stream, more: usize, now: u64) {
+    out.map(7 + stream.idempotence().map_or(0, |_| 6) + more);
     let blocks = stream.blocks().len() as i64;
     number(out, "length", stream.len().cast_signed());
     number(out, "radix-tree-keys", blocks);
@@ -185,6 +192,15 @@ fn write_head(out: &mut Reply, stream: &Stream) {
     id(out, "max-deleted-entry-id", stream.max_deleted);
     number(out, "entries-added", stream.added);
     id(out, "recorded-first-entry-id", stream.first());
+    if let Some(state) = stream.idempotence() {
+        let (producers, records) = state.tracked(now);
+        number(out, "idmp-duration", state.retention().seconds as i64);
+        number(out, "idmp-maxsize", state.retention().records as i64);
+        number(out, "pids-tracked", producers as i64);
+        number(out, "iids-tracked", records as i64);
+        number(out, "iids-added", state.added.cast_signed());
+        number(out, "iids-duplicates", state.duplicates.cast_signed());
+    }
 }
 
 /// Writes how far a group has read.

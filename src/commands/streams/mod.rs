@@ -2,8 +2,8 @@
 //!
 //! [`ids`] parses ids and ranges, and [`trim`] parses how much to remove. Reading in a consumer group changes the
 //! group, so the log gets the result of the read: which entries are pending now, for which consumer and since when
-//! ([`effects`]). The effects are the commands that Redis logs for the same purpose, and two internal ones of
-//! [`restore`] for what these cannot express.
+//! ([`effects`]). The effects are the commands that Redis logs for the same purpose, and internal ones
+//! ([`restore`]) for what these cannot express.
 
 mod add;
 mod claim;
@@ -11,11 +11,15 @@ mod delete;
 mod deliver;
 mod effects;
 mod groups;
+mod idempotence;
 mod ids;
 mod info;
 mod pending;
 mod range;
 mod read;
+mod references;
+mod release;
+mod replay;
 pub(super) mod restore;
 #[cfg(test)]
 mod tests;
@@ -23,7 +27,11 @@ mod trim;
 
 use ringfort_protocol::Args;
 
-pub use self::read::{CHECK, UNBALANCED};
+pub use self::{
+    read::{CHECK, UNBALANCED},
+    replay::replayed,
+    restore::extensions,
+};
 
 use super::{Command, CommandError, Flags, Group, KeyFlags, Reply};
 use crate::{
@@ -40,12 +48,17 @@ pub(super) const COMMANDS: &[Command] = &[
     range::XRANGE,
     range::XREVRANGE,
     delete::XDEL,
+    references::XDELEX,
     trim::XTRIM,
     delete::XSETID,
+    idempotence::XCFGSET,
+    idempotence::XIDMPRECORD,
     read::XREAD,
     read::XREADGROUP,
     groups::XGROUP,
     pending::XACK,
+    references::XACKDEL,
+    release::XNACK,
     pending::XPENDING,
     claim::XCLAIM,
     claim::XAUTOCLAIM,
@@ -96,6 +109,15 @@ fn change_group<R>(
     change_groups(edit, |stream| stream.change_group(name, work)).flatten()
 }
 
+/// Fails while the cluster may have nodes that cannot store the state of this feature.
+fn require_upgraded(limits: &Limits, feature: &str) -> Result<(), CommandError> {
+    if limits.upgrade.is_running() {
+        let text = format!("ERR {feature} is not available until all nodes of the cluster run this release");
+        return Err(CommandError::made(text));
+    }
+    Ok(())
+}
+
 fn block_limit(limits: &Limits) -> BlockLimit {
     BlockLimit { bytes: limits.stream_node_max_bytes, entries: limits.stream_node_max_entries }
 }
@@ -107,6 +129,10 @@ fn write_id(out: &mut Reply, id: StreamId) {
 /// Writes an entry: its id, and a flat array of its names and values.
 fn write_entry(out: &mut Reply, entry: &Entry<'_>) {
     out.array(2);
+    write_id_and_fields(out, entry);
+}
+
+fn write_id_and_fields(out: &mut Reply, entry: &Entry<'_>) {
     write_id(out, entry.id);
     out.array(2 * entry.len);
     entry.each(|name, value| {

@@ -133,14 +133,15 @@ impl<'a> List<'a> {
         pending: impl Iterator<Item = (StreamId, Pending)>,
     ) {
         let idle = |pending: &Pending| now.cast_signed().wrapping_sub(pending.time.cast_signed());
-        let told =
-            pending.filter(|(_, pending)| self.idle == 0 || idle(pending) >= self.idle).take(self.most);
+        let told = pending
+            .filter(|(_, pending)| self.idle == 0 || pending.is_released() || idle(pending) >= self.idle)
+            .take(self.most);
         out.array_of(|out| {
             let write = |(id, pending): (StreamId, Pending)| {
                 out.array(4);
                 write_id(out, id);
-                out.bulk(group.owner(&pending).name());
-                out.int(idle(&pending).max(0));
+                out.bulk(group.owner_name(&pending));
+                out.int(if pending.is_released() { -1 } else { idle(&pending).max(0) });
                 out.int(pending.count.cast_signed());
             };
             told.map(write).count()

@@ -2,11 +2,13 @@
 //!
 //! With `BLOCK`, they block if there are none. The reply then comes as soon as one of the streams gets an entry, and
 //! has that stream only. While a client is blocked, its consumer group may be removed, so XREADGROUP runs again after
-//! every change of its streams.
+//! every change of its streams. With `CLAIM`, it also runs again when a pending entry has become idle.
 
 use ringfort_protocol::{Args, OwnedArgs, Resp};
 
-use super::{READ, SOURCE, WRITE, deliver::Reader, ids, no_group, stream_of, write_entries};
+use super::{
+    READ, SOURCE, WRITE, deliver::Reader, groups::note_request, ids, no_group, stream_of, write_entries,
+};
 use crate::{
     commands::{
         Blocking, Command, CommandError, Cx, Done, Flags, Gather, KeySpec, Reply, Run, Spread,
@@ -109,6 +111,8 @@ struct Request<'a> {
     block: Option<u64>,
     /// Delivered entries do not become pending.
     no_ack: bool,
+    /// The operand of `CLAIM`.
+    min_idle: Option<u64>,
     /// Group and consumer.
     group: Option<(&'a [u8], &'a [u8])>,
     /// The index of the first key.
@@ -119,8 +123,15 @@ struct Request<'a> {
 
 impl<'a> Request<'a> {
     fn parse(args: Args<'a>, in_group: bool) -> Result<Self, CommandError> {
-        let mut request =
-            Self { most: usize::MAX, block: None, no_ack: false, group: None, first: 0, streams: 0 };
+        let mut request = Self {
+            most: usize::MAX,
+            block: None,
+            no_ack: false,
+            min_idle: None,
+            group: None,
+            first: 0,
+            streams: 0,
+        };
         let mut at = 1;
         while let Some(word) = args.get(at) {
             let behind = args.len() - at - 1;
@@ -136,6 +147,12 @@ impl<'a> Request<'a> {
                 }
                 "GROUP" if in_group => request.group = Some((args.at(at + 1), args.at(at + 2))),
                 "NOACK" if in_group => request.no_ack = true,
+                "CLAIM" if in_group => {
+                    let invalid = CommandError::other("ERR min-idle-time is not an integer or out of range");
+                    let negative = CommandError::other("ERR min-idle-time must be a positive integer");
+                    let idle = parse::integer(args.at(at + 1)).map_err(|_| invalid)?;
+                    request.min_idle = Some(u64::try_from(idle).map_err(|_| negative)?);
+                }
                 "STREAMS" => {
                     request.first = at + 1;
                     request.streams = behind / 2;
@@ -229,16 +246,35 @@ impl<'a> Request<'a> {
     /// Delivers new entries, or pending ones once more, and writes them.
     fn read_in_group(&self, cx: &mut Cx<'_>, behind: &[StreamId]) -> Result<Done, CommandError> {
         let (group, consumer) = self.group.unwrap_or_default();
-        let reader = Reader { group, consumer, no_ack: self.no_ack, most: self.most, now: cx.db.now };
+        let reader = Reader {
+            group,
+            consumer,
+            no_ack: self.no_ack,
+            most: self.most,
+            min_idle: self.min_idle,
+            now: cx.db.now,
+        };
+        let (is_retry, mut has_created) = (cx.waited, false);
         let served = serve(cx, behind, |db, out, key, id| {
             let mut edit = db.edit(key);
-            Ok(if id == NEW {
-                reader.deliver(&mut edit, out)
-            } else {
-                reader.deliver_again(&mut edit, out, id)
-            })
+            if id != NEW {
+                return Ok(reader.deliver_again(&mut edit, out, id));
+            }
+            let has_delivered = reader.deliver(&mut edit, out);
+            // A retry must not change the key: that would wake the blocked clients again.
+            if !has_delivered && !is_retry {
+                has_created |= note_request(&mut edit, group, consumer, reader.now);
+            }
+            if !has_delivered
+                && self.block.is_some()
+                && let Some(time) = reader.next_claim(&edit)
+            {
+                db.retry_at = Some(db.retry_at.map_or(time, |other| other.min(time)));
+            }
+            Ok(has_delivered)
         })?;
-        Ok(if served > 0 { Done::Logged } else { self.nothing(Done::Unchanged) })
+        let done = if has_created { Done::Logged } else { Done::Unchanged };
+        Ok(if served > 0 { Done::Logged } else { self.nothing(done) })
     }
 
     /// What the handler returns if there are no entries.

@@ -1,18 +1,26 @@
-//! Writes a stream as the effects that rebuild it. Two of them are internal commands, which clients cannot call.
+//! Writes a stream as the effects that rebuild it. Some of them are internal commands, which clients cannot call.
 //!
 //! XADD and XSETID rebuild the entries and the counters of the stream, and XGROUP CREATE its groups. Redis has no
 //! command that sets the times of a consumer, or that makes an entry pending which was deleted since.
 
 use ringfort_protocol::{Args, number::parse_i64};
 
-use super::{WRITE, change_group, effects};
+use super::{WRITE, change, change_group, effects, idempotence};
 use crate::{
     commands::{Command, CommandError, Cx, Done, KeyFlags, KeySpec, Run, parse, streams::ids},
     store::objects::stream::{Group, Stream, StreamId},
 };
 
 /// The effects that clients cannot call.
-pub(in crate::commands) static EFFECTS: [&Command; 2] = [&CONSUMER, &PENDING];
+pub(in crate::commands) static EFFECTS: [&Command; 7] = [
+    &CONSUMER,
+    &PENDING,
+    &RELEASED,
+    &TRIMMED,
+    &idempotence::STATE,
+    &idempotence::RECORD,
+    &idempotence::EXPIRE,
+];
 
 /// `stream.consumer key group consumer seen active`: creates the consumer if it does not exist, and sets the times when
 /// it was last seen and last active (-1: never).
@@ -51,6 +59,38 @@ pub(super) static PENDING: Command = Command {
             let consumer = group.find_or_create(args.at(3), 0).0;
             entries.iter().for_each(|(id, time, count)| group.assign(*id, consumer, *time, *count));
         })
+    }),
+    ..WRITE
+};
+
+/// `stream.released key group (id count)…`: makes entries pending without an owner, in this order. The stream need not
+/// have them.
+pub(super) static RELEASED: Command = Command {
+    name: "stream.released",
+    arity: -5,
+    keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::UPDATE))],
+    run: Run::Data(|cx, args| {
+        let (mut entries, mut rest) = (Vec::new(), args.slice(3..).iter());
+        while let (Some(id), Some(count)) = (rest.next(), rest.next()) {
+            entries.push((ids::strict(id, 0)?, parse::positive(count)? as u64));
+        }
+        put(cx, args, |group| entries.iter().for_each(|(id, count)| group.release(*id, *count)))
+    }),
+    ..WRITE
+};
+
+/// `stream.trimmed key id…`: removes entries like XDEL, but leaves the highest deleted id as it is. A partial copy of a
+/// stream may lack the entries, or the key.
+pub(super) static TRIMMED: Command = Command {
+    name: "stream.trimmed",
+    arity: -3,
+    keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::DELETE))],
+    run: Run::Data(|cx, args| {
+        let ids = args.slice(2..).iter().map(|id| ids::strict(id, 0)).collect::<Result<Vec<_>, _>>()?;
+        let remove = |stream: &mut Stream| ids.iter().for_each(|id| _ = stream.remove(*id));
+        let changed = change(&mut cx.db.edit(cx.keys[0]), remove);
+        cx.out.ok();
+        Ok(if changed.is_some() { Done::Changed } else { Done::Unchanged })
     }),
     ..WRITE
 };
@@ -124,6 +164,15 @@ pub(in crate::commands) fn frame(key: &[u8], stream: &Stream, emit: &mut dyn FnM
         emit(&[b"XSETID", key, stream.last.text().as_bytes()]);
     }
     stream.groups().for_each(|(name, group)| rebuild_group(key, name, group, emit));
+    extensions(key, stream, emit);
+}
+
+/// Passes the effects that rebuild the [extended](Stream::is_extended) state of a stream to `emit`.
+pub fn extensions(key: &[u8], stream: &Stream, emit: &mut dyn FnMut(&[&[u8]])) {
+    stream.groups().for_each(|(name, group)| effects::released(key, name, group.released(), emit));
+    if let Some(state) = stream.idempotence() {
+        idempotence::rebuild(key, state, emit);
+    }
 }
 
 fn rebuild_group(key: &[u8], name: &[u8], group: &Group, emit: &mut dyn FnMut(&[&[u8]])) {

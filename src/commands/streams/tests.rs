@@ -106,6 +106,57 @@ fn a_replica_has_the_same_after_each_command() {
     ]);
 }
 
+/// Commands that add released entries and records of producers to [`FULL`].
+const EXTENDED: [&str; 13] = [
+    "xadd s idmp p m * a 1",
+    "xadd s idmp p m * a 1",
+    "xcfgset s idmp-maxsize 2",
+    "xadd s idmpauto p * a 1",
+    "xadd s idmpauto p * a 2",
+    "xadd s idmpauto p * a 3",
+    "xreadgroup group g ann streams s >",
+    "xnack s g fail ids 3 9999999999999-3 1-2 9999999999999-1",
+    "xnack s h fatal ids 1 9999999999999-2 force",
+    "xreadgroup group g bob count 1 claim 5000 streams s >",
+    "xackdel s g delref ids 1 9999999999999-4",
+    "xdelex s ids 1 9999999999999-1",
+    "xtrim s maxlen 3 delref",
+];
+
+#[test]
+fn extended_state_is_replicated_rebuilt_and_restored() {
+    let mut pair = Pair::new();
+    pair.run_all(&FULL);
+    pair.run_all(&EXTENDED);
+    let (mut copy, mut restored) = (rebuilt(&mut pair.primary), Bench::new());
+    assert!(restore(&mut restored, "s", &payload(&mut pair.primary)));
+    for other in [&mut copy, &mut restored] {
+        assert_eq!(digest(&other.shard()), digest(&pair.primary.shard()));
+    }
+}
+
+#[test]
+fn expired_records_are_removed_on_replicas_too() {
+    let mut pair = Pair::new();
+    let first = pair.run("xadd s idmp p m * a 1");
+    pair.run("xadd s idmp q m * a 1");
+    pair.primary.now += 99_999;
+    assert_eq!(pair.run("xadd s idmp p m * a 1"), first);
+    pair.primary.now += 1;
+    assert_ne!(pair.run("xadd s idmp p m * a 1"), first);
+    assert_eq!(pair.run("xlen s"), ":3 ");
+}
+
+#[test]
+fn a_payload_loses_its_extended_state_during_an_upgrade() {
+    let (mut bench, mut mixed) = (Bench::new(), Bench::new());
+    FULL.iter().chain(&EXTENDED).for_each(|command| _ = bench.run(command));
+    mixed.limits.upgrade.set(true);
+    assert!(restore(&mut mixed, "s", &payload(&mut bench)));
+    assert_eq!(payload(&mut mixed)[0], 19, "the type of Redis 7.0");
+    assert!(mixed.run("xpending s h - + 10 ''").contains("9999999999999-2"));
+}
+
 #[test]
 fn an_approximate_trim_is_exact_for_a_replica() {
     let mut pair = Pair::new();

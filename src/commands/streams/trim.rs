@@ -2,10 +2,18 @@
 
 use ringfort_protocol::Args;
 
-use super::{WRITE, change, stream_of};
+use super::{
+    WRITE, change, effects,
+    references::{References, drop_references},
+    restore::TRIMMED,
+    stream_of,
+};
 use crate::{
     commands::{Command, CommandError, Cx, Done, KeyFlags, KeySpec, Limits, Run, parse, streams::ids},
-    store::objects::stream::{Stream, Trim},
+    store::{
+        Edit,
+        objects::stream::{Stream, StreamId, Trim},
+    },
 };
 
 pub(super) const XTRIM: Command = Command {
@@ -26,11 +34,43 @@ pub(super) struct Trimming {
     pub whole_blocks: bool,
     /// The maximum number of entries to remove.
     most: u64,
+    pub references: References,
 }
 
 impl Trimming {
     pub(super) fn apply(self, stream: &mut Stream) -> u64 {
         stream.trim(self.to, self.whole_blocks, self.most)
+    }
+
+    /// Trims with `DELREF` or `ACKED`, and logs the result. Returns the number of removed entries. As in Redis, `~` then
+    /// only limits that number.
+    pub(super) fn apply_with_references(self, edit: &mut Edit<'_, '_>, limits: &Limits) -> u64 {
+        let Some(stream) = edit.value().and_then(Stream::of) else { return 0 };
+        let plan = stream.plan_trim(self.to, self.most, self.references == References::Respect);
+        let left = stream.len() - plan.front;
+        if plan.front > 0 {
+            if self.references == References::Delete {
+                drop_references(edit, |stream, name| {
+                    let pending = stream.group(name).into_iter().flat_map(|group| {
+                        group.pending_in(stream.first()..=plan.front_end).map(|(id, _)| id)
+                    });
+                    pending.filter(|id| stream.get(*id).is_some()).collect()
+                });
+            }
+            change(edit, |stream| stream.trim(Trim::Length(left), false, u64::MAX));
+            log_length(edit, left);
+        }
+        if !plan.scattered.is_empty() {
+            // Older nodes know only XDEL, which also raises the highest deleted id.
+            let (effect, remove): (&str, fn(&mut Stream, StreamId) -> bool) = if limits.upgrade.is_running() {
+                ("XDEL", Stream::delete)
+            } else {
+                (TRIMMED.name, Stream::remove)
+            };
+            change(edit, |stream| plan.scattered.iter().for_each(|id| _ = remove(stream, *id)));
+            effects::with_ids(edit, effect.as_bytes(), None, &plan.scattered);
+        }
+        plan.removed()
     }
 
     /// Whether it would remove any entry.
@@ -45,6 +85,7 @@ pub(super) struct TrimParser {
     to: Option<Trim>,
     whole_blocks: bool,
     limit: Option<u64>,
+    references: Option<References>,
 }
 
 /// Without a LIMIT, `~` removes at most the entries of this many full blocks.
@@ -59,6 +100,10 @@ const MOST_LIMIT: u64 = 1_000_000;
 impl TrimParser {
     /// Reads the argument at `at` if it is a trimming option. Returns the index of the next option.
     pub(super) fn option(&mut self, args: Args<'_>, at: usize) -> Result<Option<usize>, CommandError> {
+        if let Some(references) = References::parse(args.at(at)).filter(|_| self.references.is_none()) {
+            self.references = Some(references);
+            return Ok(Some(at + 1));
+        }
         let (word, Some(next)) = (args.at(at), args.get(at + 1)) else { return Ok(None) };
         let by_length = parse::is(word, "maxlen");
         if by_length || parse::is(word, "minid") {
@@ -91,7 +136,7 @@ impl TrimParser {
             let text = "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy";
             return Err(CommandError::other(text));
         }
-        if self.limit.is_some() && !self.whole_blocks {
+        if self.has_needless_limit() {
             let text = "ERR syntax error, LIMIT cannot be used without the special ~ option";
             return Err(CommandError::other(text));
         }
@@ -104,12 +149,23 @@ impl TrimParser {
                 limit => limit.min(MOST_LIMIT),
             },
         };
-        Ok(self.to.map(|to| Trimming { to, whole_blocks: self.whole_blocks, most }))
+        let references = self.references.unwrap_or_default();
+        Ok(self.to.map(|to| Trimming { to, whole_blocks: self.whole_blocks, most, references }))
     }
 
     /// Whether there was a MAXLEN or MINID.
     pub(super) fn has_goal(&self) -> bool {
         self.to.is_some()
+    }
+
+    /// Whether there was a KEEPREF, DELREF or ACKED. Older replicas reject these words, so they are never logged.
+    pub(super) fn has_references(&self) -> bool {
+        self.references.is_some()
+    }
+
+    /// Whether there was a LIMIT for an exact trim.
+    pub(super) fn has_needless_limit(&self) -> bool {
+        self.limit.is_some() && !self.whole_blocks
     }
 
     /// Whether there was a LIMIT other than 0.
@@ -128,9 +184,15 @@ fn xtrim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         let text = "ERR syntax error, XTRIM must be called with a trimming strategy";
         return Err(CommandError::other(text));
     }
+    let has_references = parser.has_references();
     let trimming = parser.end(cx.limits)?;
     let mut edit = cx.db.edit(cx.keys[0]);
     let stream = stream_of(edit.value())?;
+    if let Some(trimming) = trimming.filter(|trimming| trimming.references != References::Keep) {
+        let removed = trimming.apply_with_references(&mut edit, cx.limits);
+        cx.out.int(removed.cast_signed());
+        return Ok(if removed > 0 { Done::Logged } else { Done::Unchanged });
+    }
     let Some(trimming) =
         trimming.filter(|trimming| stream.is_some_and(|stream| trimming.removes_from(stream)))
     else {
@@ -140,11 +202,15 @@ fn xtrim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let (removed, left) =
         change(&mut edit, |stream| (trimming.apply(stream), stream.len())).unwrap_or_default();
     cx.out.int(removed.cast_signed());
-    if !trimming.whole_blocks {
+    if !trimming.whole_blocks && !has_references {
         return Ok(Done::Changed);
     }
-    // A replica may have other blocks, so it gets the exact length that is left.
+    log_length(&mut edit, left);
+    Ok(Done::Logged)
+}
+
+/// Logs a trim by the exact length that is left, since a replica may have other blocks.
+fn log_length(edit: &mut Edit<'_, '_>, left: u64) {
     let key = edit.key().bytes;
     edit.log(&[b"XTRIM", key, b"MAXLEN", b"=", itoa::Buffer::new().format(left).as_bytes()]);
-    Ok(Done::Logged)
 }

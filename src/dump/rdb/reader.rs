@@ -8,7 +8,7 @@ use super::{
     input::{Error, Input, Why},
     marks,
 };
-use crate::dump::{NEWEST, VALKEY_9, foreign, seal, types, wire};
+use crate::dump::{NEWEST, VALKEY_9, foreign, seal, stream, types, wire};
 
 /// What a file has, in the order in which it stands there.
 #[derive(Debug, PartialEq)]
@@ -69,6 +69,8 @@ pub struct Reader<R> {
     db: u64,
     /// The next key's value with the deadlines of its fields.
     dated: Option<Vec<u8>>,
+    /// The next key's [`stream::extensions`], after their name; empty if it has none.
+    extensions: Vec<u8>,
     /// Bytes of strings as they stand in the file.
     scratch: Vec<u8>,
 }
@@ -92,7 +94,9 @@ impl<R: Read> Reader<R> {
         match version
             .filter(|version| if is_valkey { *version == VALKEY_9 } else { (1..=NEWEST).contains(version) })
         {
-            Some(version) => Ok(Self { input, version, db: 0, dated: None, scratch: Vec::new() }),
+            Some(version) => {
+                Ok(Self { input, version, db: 0, dated: None, extensions: Vec::new(), scratch: Vec::new() })
+            }
             None => {
                 let name = if is_valkey { "Valkey's " } else { "" };
                 Err(start(Why::Version(format!("{name}{digits}"))))
@@ -135,6 +139,10 @@ impl<R: Read> Reader<R> {
                 }
                 marks::FACT => {
                     let (name, value) = (self.text()?, self.text()?);
+                    if name == stream::EXTENSIONS {
+                        self.extensions = [name, value].concat();
+                        continue;
+                    }
                     if name != DATED_HASH {
                         return Ok(Item::Fact(name, value));
                     }
@@ -178,6 +186,7 @@ impl<R: Read> Reader<R> {
         let db = self.db;
         let name = self.text()?;
         let dated = self.dated.take();
+        let extensions = std::mem::take(&mut self.extensions);
         if kind == types::MODULE_2 {
             let module = self.len()?;
             self.copier().module_data()?;
@@ -199,6 +208,7 @@ impl<R: Read> Reader<R> {
         if !is_known {
             return Err(self.input.error(Why::Damaged("a key has a value of an unknown type")));
         }
+        payload.extend(extensions);
         let (payload, version) = match dated {
             Some(dated) => (dated, VALKEY_9),
             None => (payload, self.version),

@@ -9,10 +9,10 @@ use crate::{
     dump::{
         CHECKSUM, VERSION,
         encode::{self, Fields, Rest},
-        types,
+        stream, types,
         wire::{put_len, put_string},
     },
-    store::Value,
+    store::{Value, objects::stream::Stream},
 };
 
 /// How many bytes are collected before they are written.
@@ -204,6 +204,9 @@ impl<W: Write> Writer<W> {
     fn begin_value(&mut self, entry: &Entry<'_>) -> Stage {
         let (start, db) = (self.buffer.len(), self.db);
         self.select(entry.db);
+        if let Some(extended) = Stream::of(entry.value).filter(|stream| stream.is_extended()) {
+            self.put_fact(stream::EXTENSIONS, &stream::extensions(extended));
+        }
         if let Some(deadline) = entry.deadline {
             self.buffer.push(marks::DEADLINE_MS);
             self.buffer.extend_from_slice(&deadline.to_le_bytes());

@@ -36,8 +36,19 @@ const ON_ELEMENTS: [&[u8]; 11] = [
 ];
 
 /// Effects on streams that do not change entries which were sent, or change only what is sent after all entries.
-const ON_STREAMS: [&[u8]; 7] =
-    [b"XADD", b"XTRIM", b"XGROUP", b"XACK", b"XCLAIM", b"stream.consumer", b"stream.pending"];
+const ON_STREAMS: [&[u8]; 11] = [
+    b"XADD",
+    b"XTRIM",
+    b"XGROUP",
+    b"XACK",
+    b"XCLAIM",
+    b"stream.consumer",
+    b"stream.pending",
+    b"stream.released",
+    b"stream.idmp",
+    b"stream.idmp.record",
+    b"stream.idmp.expire",
+];
 
 /// Effects on strings that leave a string right whose later bytes were not sent yet: these bytes are overwritten.
 const ON_STRINGS: [&[u8]; 3] = [b"APPEND", b"SETRANGE", b"SETBIT"];
@@ -121,7 +132,7 @@ impl Part {
         }
         let sees = match &mut self.sent {
             Sent::Below(_) if is_among(&ON_ELEMENTS) => Some(true),
-            Sent::Before(_) if is_among(&[b"XDEL"]) => Some(true),
+            Sent::Before(_) if is_among(&[b"XDEL", b"stream.trimmed"]) => Some(true),
             Sent::Before(_) if is_among(&ON_STREAMS) => Some(false),
             Sent::Bytes(_) if is_among(&ON_STRINGS) => Some(true),
             Sent::Head { sent, left } => {

@@ -1,7 +1,7 @@
 //! Consumer groups: which entries were delivered to which consumer, and are not acknowledged yet.
 //!
 //! A group has each pending entry once, by id, with the consumer that owns it; a consumer has the ids of its own. Only
-//! this file changes these, and always both.
+//! this file changes these, and always both. An entry that was released by XNACK is pending without an owner.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use std::{
 
 use slab::Slab;
 
-use super::id::StreamId;
+use super::{claim_order::ClaimOrder, id::StreamId};
 
 /// What a place in a B-tree costs in bytes: half as much again as the item, since nodes are never full.
 pub(super) const fn tree_place(bytes: usize) -> usize {
@@ -27,6 +27,16 @@ pub struct Pending {
     /// How often it was delivered.
     pub count: u64,
 }
+
+impl Pending {
+    /// Whether the entry was released by XNACK. It then has no owner, and its time is 0.
+    pub fn is_released(&self) -> bool {
+        self.consumer == NO_OWNER
+    }
+}
+
+/// The owner of released entries.
+const NO_OWNER: ConsumerKey = ConsumerKey(u32::MAX);
 
 /// Identifies a consumer of one group for as long as it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +77,8 @@ pub struct Group {
     slots: Slab<Consumer>,
     /// Bytes of all names.
     names: usize,
+    /// Built by the first release or `XREADGROUP CLAIM`, so that other groups do not pay for it.
+    order: Option<Box<ClaimOrder>>,
 }
 
 impl Group {
@@ -80,7 +92,8 @@ impl Group {
         const PENDING: usize =
             tree_place(size_of::<(StreamId, Pending)>()) + tree_place(size_of::<StreamId>());
         const CONSUMER: usize = size_of::<Consumer>() + tree_place(size_of::<(Arc<[u8]>, ConsumerKey)>());
-        self.pending.len() * PENDING + self.consumers.len() * CONSUMER + self.names
+        let order = self.order.as_deref().map_or(0, ClaimOrder::heap_bytes);
+        self.pending.len() * PENDING + self.consumers.len() * CONSUMER + self.names + order
     }
 
     /// The consumer of this name.
@@ -122,7 +135,11 @@ impl Group {
         let key = self.consumers.remove(name)?;
         let consumer = self.slots.remove(key.0 as usize);
         self.names -= consumer.name.len();
-        consumer.pending.iter().for_each(|id| _ = self.pending.remove(id));
+        for id in &consumer.pending {
+            if let (Some(pending), Some(order)) = (self.pending.remove(id), &mut self.order) {
+                order.remove(*id, pending.time);
+            }
+        }
         Some(consumer.pending.len())
     }
 
@@ -136,9 +153,9 @@ impl Group {
         self.pending.get(&id).copied()
     }
 
-    /// The consumer that owns a pending entry.
-    pub fn owner(&self, pending: &Pending) -> &Consumer {
-        self.consumer(pending.consumer)
+    /// The name of the consumer that owns a pending entry; empty for a released one.
+    pub fn owner_name(&self, pending: &Pending) -> &[u8] {
+        if pending.is_released() { b"" } else { self.consumer(pending.consumer).name() }
     }
 
     /// Whether a pending entry is this consumer's.
@@ -162,21 +179,81 @@ impl Group {
     /// Makes an entry pending for a consumer, whichever one owned it before.
     pub fn assign(&mut self, id: StreamId, consumer: ConsumerKey, time: u64, count: u64) {
         let before = self.pending.insert(id, Pending { consumer, time, count });
-        match before {
-            Some(before) if before.consumer == consumer => {}
-            Some(before) => {
-                self.slots[before.consumer.0 as usize].pending.remove(&id);
-                self.slots[consumer.0 as usize].pending.insert(id);
+        if let Some(order) = &mut self.order {
+            if let Some(before) = before {
+                order.remove(id, before.time);
             }
-            None => _ = self.slots[consumer.0 as usize].pending.insert(id),
+            order.add_delivered(id, time);
         }
+        match before {
+            Some(before) if before.consumer == consumer => return,
+            Some(before) if !before.is_released() => {
+                _ = self.consumer_mut(before.consumer).pending.remove(&id)
+            }
+            _ => {}
+        }
+        self.consumer_mut(consumer).pending.insert(id);
     }
 
     /// Removes a pending entry. Returns whether there was one.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
-        self.slots[pending.consumer.0 as usize].pending.remove(&id);
+        if let Some(order) = &mut self.order {
+            order.remove(id, pending.time);
+        }
+        if !pending.is_released() {
+            self.consumer_mut(pending.consumer).pending.remove(&id);
+        }
         true
+    }
+
+    /// Makes an entry pending without an owner, after all entries that were released before.
+    pub fn release(&mut self, id: StreamId, count: u64) {
+        self.acknowledge(id);
+        self.order_mut().add_released(id);
+        self.pending.insert(id, Pending { consumer: NO_OWNER, time: 0, count });
+    }
+
+    /// The number of released entries.
+    pub fn released_len(&self) -> usize {
+        self.order.as_deref().map_or(0, ClaimOrder::released_len)
+    }
+
+    /// The released entries with their delivery counts, in the order of their release.
+    pub fn released(&self) -> impl Iterator<Item = (StreamId, u64)> {
+        let ids = self.order.iter().flat_map(|order| order.released());
+        ids.filter_map(|id| Some((id, self.pending(id)?.count)))
+    }
+
+    /// Gives all released entries to a consumer.
+    pub(super) fn assign_released(&mut self, name: &[u8]) {
+        for (id, count) in self.released().collect::<Vec<_>>() {
+            let (consumer, _) = self.find_or_create(name, 0);
+            self.assign(id, consumer, 0, count);
+        }
+    }
+
+    /// Whether [`Self::build_claim_order`] must be called before [`Self::in_claim_order`].
+    pub fn lacks_claim_order(&self) -> bool {
+        self.order.is_none() && !self.pending.is_empty()
+    }
+
+    /// Builds the index for [`Self::in_claim_order`]. It is kept up to date from then on.
+    pub fn build_claim_order(&mut self) {
+        self.order_mut();
+    }
+
+    /// The pending entries: first the released ones, then the others by the time of their last delivery.
+    pub fn in_claim_order(&self) -> impl Iterator<Item = (StreamId, Pending)> {
+        self.order.iter().flat_map(|order| order.all()).filter_map(|id| Some((id, self.pending(id)?)))
+    }
+
+    fn order_mut(&mut self) -> &mut ClaimOrder {
+        self.order.get_or_insert_with(|| {
+            let mut order = Box::<ClaimOrder>::default();
+            self.pending.iter().for_each(|(id, pending)| order.add_delivered(*id, pending.time));
+            order
+        })
     }
 }
 
@@ -184,13 +261,16 @@ impl Group {
 impl PartialEq for Group {
     fn eq(&self, other: &Self) -> bool {
         fn pending(group: &Group) -> impl Iterator<Item = (StreamId, u64, u64, &[u8])> {
-            group.pending.iter().map(|(id, entry)| (*id, entry.time, entry.count, group.owner(entry).name()))
+            group.pending.iter().map(|(id, entry)| (*id, entry.time, entry.count, group.owner_name(entry)))
         }
         fn consumers(group: &Group) -> impl Iterator<Item = (&[u8], u64, Option<u64>)> {
             group.consumers().map(|consumer| (consumer.name(), consumer.seen, consumer.active))
         }
         let same_place = (self.last, self.read) == (other.last, other.read);
-        same_place && pending(self).eq(pending(other)) && consumers(self).eq(consumers(other))
+        same_place
+            && pending(self).eq(pending(other))
+            && consumers(self).eq(consumers(other))
+            && self.released().eq(other.released())
     }
 }
 
@@ -212,7 +292,7 @@ mod tests {
         assert!(group.acknowledge(id(3)) && !group.acknowledge(id(3)));
         let ids = |key| group.consumer(key).pending().iter().map(|id| id.ms).collect::<Vec<_>>();
         assert_eq!((ids(ann), ids(bob)), (vec![1, 4], vec![2]));
-        assert_eq!(group.owner(&group.pending(id(2)).unwrap()).name(), b"bob");
+        assert_eq!(group.owner_name(&group.pending(id(2)).unwrap()), b"bob");
         assert_eq!(group.remove_consumer(b"ann"), Some(2));
         assert_eq!(group.pending_in(..).map(|(id, _)| id.ms).collect::<Vec<_>>(), [2]);
         assert_eq!(group.find_or_create(b"cid", 1), (ann, true), "places are used again");

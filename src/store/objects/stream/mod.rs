@@ -6,8 +6,11 @@
 //! added: from these follows how far behind each group is ([`Stream::lag`]).
 
 pub mod block;
+mod claim_order;
 pub mod group;
 mod id;
+mod idempotence;
+mod references;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +19,8 @@ pub use self::{
     block::{Block, BlockLimit, Entry},
     group::{Consumer, ConsumerKey, Group, Pending},
     id::{IdText, StreamId},
+    idempotence::{Idempotence, Producer, Retention, content_id},
+    references::TrimPlan,
 };
 use crate::store::value::{Object, Value};
 
@@ -34,6 +39,8 @@ pub struct Stream {
     /// How many entries were ever added.
     pub added: i64,
     groups: BTreeMap<Box<[u8]>, Group>,
+    /// `None` until the stream is used by an idempotent producer, or configured for one.
+    idempotence: Option<Box<Idempotence>>,
     /// Bytes of blocks and groups.
     bytes: usize,
 }
@@ -58,7 +65,32 @@ impl Stream {
 
     /// Bytes of memory that it takes, with what it owns.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Self>() + self.bytes
+        size_of::<Self>() + self.bytes + self.idempotence().map_or(0, Idempotence::heap_bytes)
+    }
+
+    /// The records of idempotent producers.
+    pub fn idempotence(&self) -> Option<&Idempotence> {
+        self.idempotence.as_deref()
+    }
+
+    /// The records of idempotent producers, which are created with this retention if the stream has none.
+    pub fn idempotence_or(&mut self, retention: Retention) -> &mut Idempotence {
+        self.idempotence.get_or_insert_with(|| Box::new(Idempotence::new(retention)))
+    }
+
+    /// Whether the stream has state that came with Redis 8: that of idempotent producers, or released entries.
+    pub fn is_extended(&self) -> bool {
+        self.idempotence.is_some() || self.groups.values().any(|group| group.released_len() > 0)
+    }
+
+    /// Removes the [extended](Self::is_extended) state. Released entries go to a consumer with an empty name.
+    pub fn remove_extensions(&mut self) {
+        self.idempotence = None;
+        for group in self.groups.values_mut() {
+            self.bytes -= group.heap_bytes();
+            group.assign_released(b"");
+            self.bytes += group.heap_bytes();
+        }
     }
 
     /// Number of entries.
@@ -168,6 +200,15 @@ impl Stream {
 
     /// Deletes an entry. Returns whether there was one.
     pub fn delete(&mut self, id: StreamId) -> bool {
+        let existed = self.remove(id);
+        if existed {
+            self.max_deleted = self.max_deleted.max(id);
+        }
+        existed
+    }
+
+    /// Removes an entry as part of a trim, which does not raise [`Self::max_deleted`]. Returns whether there was one.
+    pub fn remove(&mut self, id: StreamId) -> bool {
         let Some((&first, block)) = self.blocks.range_mut(..=id).next_back() else { return false };
         let Some(entry) = block.entries(first).find(|entry| entry.id == id && !entry.is_deleted) else {
             return false;
@@ -179,7 +220,6 @@ impl Stream {
             block.delete(place);
             self.len -= 1;
         }
-        self.max_deleted = self.max_deleted.max(id);
         if id == self.first {
             self.find_first();
         }
@@ -373,7 +413,7 @@ impl Clone for Stream {
         let (blocks, groups) = (self.blocks.clone(), self.groups.clone());
         let own = |blocks: &BTreeMap<_, Block>| blocks.values().map(Block::heap_bytes).sum::<usize>();
         let bytes = self.bytes - own(&self.blocks) + own(&blocks);
-        Self { blocks, groups, bytes, ..*self }
+        Self { blocks, groups, bytes, idempotence: self.idempotence.clone(), ..*self }
     }
 }
 
@@ -381,7 +421,10 @@ impl Clone for Stream {
 impl PartialEq for Stream {
     fn eq(&self, other: &Self) -> bool {
         let state = |stream: &Self| (stream.last, stream.max_deleted, stream.added);
-        state(self) == state(other) && self.blocks == other.blocks && self.groups == other.groups
+        state(self) == state(other)
+            && self.blocks == other.blocks
+            && self.groups == other.groups
+            && self.idempotence == other.idempotence
     }
 }
 

@@ -1,0 +1,52 @@
+//! The order in which `XREADGROUP CLAIM` takes the pending entries of a group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{group::tree_place, id::StreamId};
+
+/// An index of pending entries: first those that were released by XNACK, in the order of their release, then the others
+/// by the time of their last delivery.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClaimOrder {
+    /// Released entries by their rank.
+    released: BTreeMap<u64, StreamId>,
+    ranks: BTreeMap<StreamId, u64>,
+    delivered: BTreeSet<(u64, StreamId)>,
+}
+
+impl ClaimOrder {
+    pub(super) fn heap_bytes(&self) -> usize {
+        const PLACE: usize = tree_place(size_of::<(u64, StreamId)>());
+        size_of::<Self>() + (2 * self.released.len() + self.delivered.len()) * PLACE
+    }
+
+    pub(super) fn add_delivered(&mut self, id: StreamId, time: u64) {
+        self.delivered.insert((time, id));
+    }
+
+    pub(super) fn add_released(&mut self, id: StreamId) {
+        let rank = self.released.last_key_value().map_or(0, |(rank, _)| rank + 1);
+        self.released.insert(rank, id);
+        self.ranks.insert(id, rank);
+    }
+
+    /// Removes an entry that was released, or delivered at `time`.
+    pub(super) fn remove(&mut self, id: StreamId, time: u64) {
+        match self.ranks.remove(&id) {
+            Some(rank) => _ = self.released.remove(&rank),
+            None => _ = self.delivered.remove(&(time, id)),
+        }
+    }
+
+    pub(super) fn released_len(&self) -> usize {
+        self.released.len()
+    }
+
+    pub(super) fn released(&self) -> impl Iterator<Item = StreamId> {
+        self.released.values().copied()
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = StreamId> {
+        self.released().chain(self.delivered.iter().map(|(_, id)| *id))
+    }
+}
