@@ -26,7 +26,8 @@ const SHORTEST_ARG: usize = 6;
 pub struct Limits {
     /// Bytes of one argument: `proto-max-bulk-len`.
     pub bulk: usize,
-    /// Arguments of one command. Redis 7.0 has no limit here; a table of a million spans is 8 MiB.
+    /// Arguments of one command. By default their spans take at most 256 MiB. That is half as many as
+    /// [nodes accept](Self::BETWEEN_NODES), since a command may grow on its way into a log.
     pub args: usize,
     /// Bytes of one line: an inline command, or the text of a length.
     pub inline: usize,
@@ -39,7 +40,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { bulk: 512 << 20, args: 1 << 20, inline: 64 << 10, frame: 1 << 30, authenticated: true }
+        Self { bulk: 512 << 20, args: 1 << 25, inline: 64 << 10, frame: 1 << 30, authenticated: true }
     }
 }
 

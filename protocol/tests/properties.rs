@@ -292,8 +292,8 @@ fn announced_arguments_take_no_memory_before_they_come() {
 #[test]
 fn limits_are_reached_but_not_passed() {
     let parse = |input: &[u8], limits: &Limits| parse_all(input, input.len(), limits).1;
-    assert_eq!(parse(b"*1048577\r\n", &Limits::default()), Some(ParseError::InvalidMultibulkLength));
-    assert_eq!(parse(b"*1048576\r\n", &Limits::default()), None);
+    assert_eq!(parse(b"*33554433\r\n", &Limits::default()), Some(ParseError::InvalidMultibulkLength));
+    assert_eq!(parse(b"*33554432\r\n", &Limits::default()), None);
     assert_eq!(
         parse(b"*2000000\r\n", &Limits::unauthenticated()),
         Some(ParseError::UnauthenticatedMultibulkLength)

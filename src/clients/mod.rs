@@ -302,6 +302,11 @@ impl Shared {
         Arc::new(Self::new(0, nowhere.clone(), nowhere, -1, 0))
     }
 
+    /// Whether it was made by [`Self::of_scripts`].
+    pub fn is_of_scripts(&self) -> bool {
+        self.id == 0
+    }
+
     /// The id of its user.
     pub fn user(&self) -> UserId {
         UserId(self.user.load(Ordering::Acquire))

@@ -3,13 +3,16 @@
 //! The event loop that runs a command puts its line into the mailboxes of all clients that watch. As long as none does,
 //! an event loop only checks once a turn whether one does ([`super::Clients::are_watched`]).
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    fmt::Display,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use super::{
-    Endpoint, Shared,
+    Shared,
     mailbox::{Bound, Mailbox, Post},
 };
 use crate::runtime::lock::lock;
@@ -61,11 +64,10 @@ impl Monitors {
 pub fn line<'a>(
     micros: u64,
     db: u8,
-    peer: &Endpoint,
+    origin: &dyn Display,
     args: impl Iterator<Item = &'a [u8]>,
 ) -> Option<Vec<u8>> {
-    let peer = peer.in_monitor();
-    let mut line = format!("+{}.{:06} [{db} {peer}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
+    let mut line = format!("+{}.{:06} [{db} {origin}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
     for arg in args {
         if line.len() + arg.len() > MONITOR_LIMIT {
             return None;
@@ -106,9 +108,7 @@ mod tests {
     #[test]
     fn a_line_is_that_of_redis_whatever_the_bytes() {
         let args: [&[u8]; 3] = [b"set", b"", b"\\ \" \n\r\t\x07\x08 \x00\x7f\xff ~"];
-        let line =
-            line(1_700_000_000_000_042, 3, &Endpoint::Tcp("[::1]:6379".parse().unwrap()), args.into_iter())
-                .unwrap();
+        let line = line(1_700_000_000_000_042, 3, &"[::1]:6379", args.into_iter()).unwrap();
         let expected = r#"+1700000000.000042 [3 [::1]:6379] "set" "" "\\ \" \n\r\t\a\b \x00\x7f\xff ~""#
             .to_owned()
             + "\r\n";
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn a_line_that_nobody_could_be_sent_is_not_written() {
         let long = vec![b'x'; MONITOR_LIMIT];
-        let peer = ([127, 0, 0, 1], 1).into();
+        let peer = "127.0.0.1:1";
         assert_eq!(line(0, 0, &peer, [&b"set"[..], b"k", &long].into_iter()), None);
         let clients = Clients::default();
         let client = client(&clients);

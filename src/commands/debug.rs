@@ -35,7 +35,7 @@ const DEBUG: Command = Command {
 };
 
 const HELP: &[&str] = &[
-    "CHANGE-REPL-ID | JMAP | QUICKLIST-PACKED-THRESHOLD <size>",
+    "CHANGE-REPL-ID | JMAP | QUICKLIST-PACKED-THRESHOLD <size> | SET-DISABLE-DENY-SCRIPTS <0|1>",
     "    Do nothing.",
     "DIGEST",
     "    Tell a hash of all data that this node serves; equal data has equal hashes.",
@@ -100,7 +100,8 @@ fn debug(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     }
     match (form.as_slice(), args.len()) {
         (b"sleep", 3) => sleep(cx, args),
-        (b"jmap" | b"change-repl-id", 2) | (b"quicklist-packed-threshold", 3) => cx.out.ok(),
+        (b"jmap" | b"change-repl-id", 2)
+        | (b"quicklist-packed-threshold" | b"set-disable-deny-scripts", 3) => cx.out.ok(),
         (b"reload", _) => return Err(NO_RELOAD),
         (b"error", 3) => reply::error(&mut cx.out.bytes, args.at(2)),
         (b"set-active-expire", 3) => {
@@ -191,7 +192,7 @@ fn sleep(cx: &mut SessionCx<'_>, args: Args<'_>) {
 }
 
 /// Writes an example of a type of RESP.
-fn protocol(out: &mut Reply, kind: &[u8]) -> Result<(), CommandError> {
+pub fn protocol(out: &mut Reply, kind: &[u8]) -> Result<(), CommandError> {
     let resp = out.resp;
     let integers = |out: &mut Reply| (0..3).for_each(|number| out.int(number));
     match kind.to_ascii_lowercase().as_slice() {

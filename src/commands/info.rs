@@ -74,6 +74,10 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         let is_usual = !ON_DEMAND.contains(&section);
         let default = |arg: &[u8]| is(arg, "default") && is_usual;
         let names = |arg: &[u8]| everything(arg) || default(arg) || is(arg, section);
+        if section == KEYSPACE_SECTION && cx.client.shared.is_of_scripts() {
+            // The section locks all shards, and the script holds some of these locks.
+            return false;
+        }
         if args.len() == 1 { is_usual } else { args.iter().skip(1).any(names) }
     };
     let process = Process::now();

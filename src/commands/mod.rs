@@ -22,7 +22,7 @@ mod command;
 mod commandlog;
 pub mod config;
 pub mod connection;
-mod debug;
+pub mod debug;
 pub mod digest;
 pub mod dispatch;
 pub mod error;

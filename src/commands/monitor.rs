@@ -3,11 +3,14 @@
 //! Each node shows the commands of its own clients, wherever they run, and not those that other nodes send for their
 //! clients. So a user who monitors every node sees each command once.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt::Display};
 
 use ringfort_protocol::Args;
 
-use super::{Command, CommandError, Flags, Group, Run, secrets, server::ADMIN, session::SessionCx};
+use super::{
+    Command, CommandError, Flags, Group, Run, secrets, server::ADMIN, session::SessionCx,
+    transactions::request::Call,
+};
 use crate::{
     clients::{Client, monitor},
     node::Node,
@@ -43,13 +46,34 @@ pub fn is_denied(command: &Command) -> bool {
 /// Shows the monitoring clients a command that `client` has run, with its passwords hidden. Commands that administer
 /// the server are not shown.
 pub fn show(node: &Node, client: &Client, command: &'static Command, args: Args<'_>) {
-    if [Flags::ADMIN, Flags::SKIP_MONITOR].iter().any(|flag| command.flags.has(*flag)) {
+    show_from(node, &client.shared.peer.in_monitor(), &Call { command, args, db: client.db });
+}
+
+/// Shows the monitoring clients a command that a script has run.
+pub fn show_in_script(node: &Node, call: &Call<'_>) {
+    show_from(node, &SCRIPT, call);
+}
+
+/// Tells the monitoring clients that a script has run more commands than were shown.
+pub fn show_omission(node: &Node, db: u8) {
+    let text = std::iter::once(&b"(further commands of scripts are not shown)"[..]);
+    node.clients.show(monitor::line(node.clock.wall_micros(), db, &SCRIPT, text));
+}
+
+/// What stands for the client's address in the commands of a script.
+const SCRIPT: &str = "lua";
+
+fn show_from(node: &Node, origin: &dyn Display, call: &Call<'_>) {
+    let Call { command, args, db } = *call;
+    // Scripts have the flag only because Redis shows them by another path.
+    let is_skipped = command.flags.has(Flags::SKIP_MONITOR) && !matches!(command.run, Run::Script(_));
+    if is_skipped || command.flags.has(Flags::ADMIN) {
         return;
     }
     let mut shown: Vec<Cow<'_, [u8]>> = args.iter().map(Cow::Borrowed).collect();
     secrets::redact(command, &mut shown);
     let shown = shown.iter().map(|arg| &**arg);
-    let line = monitor::line(node.clock.wall_micros(), client.db, &client.shared.peer, shown);
+    let line = monitor::line(node.clock.wall_micros(), db, origin, shown);
     node.clients.show(line);
 }
 

@@ -191,12 +191,12 @@ pub enum About {
 pub(crate) static KILL: Command =
     Command { name: "script.kill", arity: 1, run: Run::Scripts(About::KillHere), ..AT_NODE };
 
-/// `script.put text`: remembers a script on one node.
+/// `script.put text`: remembers a script from SCRIPT LOAD on one node.
 pub(crate) static PUT: Command = Command {
     name: "script.put",
     arity: 2,
     run: Run::Node(|node, args, out| {
-        node.scripts.put(args.at(1));
+        node.scripts.load(args.at(1));
         out.ok();
     }),
     ..AT_NODE
@@ -260,23 +260,18 @@ pub fn called<'a>(args: Args<'a>, db: u8, rules: Rules) -> Result<Call<'a>, Comm
         let text = "ERR Wrong number of args calling Redis command from script";
         return Err(CommandError::other(text));
     }
-    if command.flags.has(Flags::NOSCRIPT) || is_refused(command) || !is_harmless(command, args) {
+    if !is_allowed(command, args) {
         return Err(CommandError::other("ERR This Redis command is not allowed from script"));
     }
     if rules.only_reads && (command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE)) {
         let text = "ERR Write commands are not allowed from read-only scripts.";
         return Err(CommandError::other(text));
     }
-    if command.name.starts_with("xread") && command.waits(args) {
-        let name = command.name.to_uppercase();
-        let text = format!("ERR {name} command is not allowed with BLOCK option from scripts");
-        return Err(CommandError::made(text));
-    }
     Ok(Call { command, args, db })
 }
 
 /// Commands without data that a script may use, by their full names. Others may lock shards, which the script has locked.
-const HARMLESS: [&str; 20] = [
+const HARMLESS: [&str; 24] = [
     "ping",
     "echo",
     "select",
@@ -286,11 +281,15 @@ const HARMLESS: [&str; 20] = [
     "command|count",
     "command|info",
     "command|docs",
-    "object|help",
+    "command|getkeys",
+    "command|getkeysandflags",
+    "command|list",
+    "lastsave",
+    "slowlog|get",
+    "slowlog|len",
     "publish",
     "spublish",
     "pubsub|channels",
-    "pubsub|help",
     "pubsub|numpat",
     "pubsub|numsub",
     "pubsub|shardchannels",
@@ -299,17 +298,16 @@ const HARMLESS: [&str; 20] = [
     "waitaof",
 ];
 
-/// Sections of INFO that look at no data.
-const INFO: [&str; 5] = ["server", "clients", "cpu", "replication", "cluster"];
-
-fn is_harmless(command: &'static Command, args: Args<'_>) -> bool {
-    let section = args.get(1).unwrap_or_default();
-    let has_section = || INFO.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(section));
-    !matches!(command.run, Run::Session(_))
-        || command.name == "info" && has_section()
-        || HARMLESS.contains(&full_name(command))
-}
-
-fn is_refused(command: &'static Command) -> bool {
-    matches!(command.run, Run::Container | Run::Control | Run::Wait | Run::Transaction(_) | Run::Scripts(_))
+fn is_allowed(command: &'static Command, args: Args<'_>) -> bool {
+    let has = |word: &str| args.iter().skip(1).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    match command.run {
+        Run::Wait => true,
+        Run::Session(_) if command.name == "debug" => args.at(1).eq_ignore_ascii_case(b"protocol"),
+        _ if command.flags.has(Flags::NOSCRIPT) => false,
+        // The keyspace section locks all shards.
+        Run::Session(_) if command.name == "info" => !has("keyspace"),
+        Run::Session(_) => command.name == "help" || HARMLESS.contains(&full_name(command)),
+        Run::Container | Run::Control | Run::Transaction(_) | Run::Scripts(_) => false,
+        _ => true,
+    }
 }

@@ -4,7 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use ringfort_protocol::Args;
 
-use super::{Command, CommandError, Reply, Run, client::remote::Query, generic::migrate::Transfer, info::WholeInfo};
+use super::{
+    Command, CommandError, Reply, Run, client::remote::Query, generic::migrate::Transfer, info::WholeInfo,
+};
 use crate::{
     acl::Edit,
     clients::{Client, tracking::Mode},

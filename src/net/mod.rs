@@ -714,6 +714,11 @@ impl EventLoop {
         if links_owed {
             self.arrivals.send.raise();
         }
+        // A reply may have resumed a transaction whose next command needs this loop.
+        let for_later = std::mem::take(&mut self.router.borrow_mut().for_later);
+        for (origin, later) in for_later {
+            tasks::local("later", Rc::clone(self).do_later(origin, later));
+        }
         result
     }
 

@@ -8,6 +8,7 @@
 
 mod classes;
 mod news;
+mod recent;
 mod redirect;
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use lru::LruCache;
 use ringfort_protocol::{Resp, reply};
 use smallvec::SmallVec;
 
-use super::{Item, Kind, PubSub, SUBSCRIPTION_BYTES, Tables};
+use super::{Item, Kind, PubSub, SUBSCRIPTION_BYTES, Tables, recent::RecentChanges};
 use crate::{
     clients::{
         PortKind,
@@ -43,12 +43,20 @@ pub(super) struct Tracking {
     most_read_bytes: usize,
     /// Who wants to know of all keys with this prefix.
     prefixes: BTreeMap<Box<[u8]>, BTreeSet<u64>>,
+    recent: RecentChanges,
 }
 
 impl Default for Tracking {
     fn default() -> Self {
-        let (clients, prefixes) = Default::default();
-        Self { clients, readers: LruCache::unbounded(), read_bytes: 0, most_read_bytes: usize::MAX, prefixes }
+        let (clients, prefixes, recent) = Default::default();
+        Self {
+            clients,
+            readers: LruCache::unbounded(),
+            read_bytes: 0,
+            most_read_bytes: usize::MAX,
+            prefixes,
+            recent,
+        }
     }
 }
 
@@ -167,6 +175,7 @@ impl Tables {
 
     /// Tells the clients of this node that all keys may have changed.
     pub(super) fn all_changed(&mut self, bound: Bound, now: u64) {
+        self.tracking.recent.note(None, None);
         self.tracking.forget_reads();
         let mut told = Vec::new();
         for (client, tracker) in &mut self.tracking.clients {
@@ -179,6 +188,7 @@ impl Tables {
 
     /// Invalidates a key for the clients of this node that have read it.
     fn tell_readers(&mut self, Change { key, writer }: &Change, bound: Bound, now: u64) {
+        self.tracking.recent.note(Some(key), *writer);
         let Some(readers) = self.tracking.readers.pop(key) else { return };
         self.tracking.read_bytes -= read_bytes(key);
         for client in readers {
@@ -312,6 +322,40 @@ impl PubSub {
             tables.tracking.read_bytes -= read_bytes(&key);
             readers.iter().for_each(|client| tables.tell_tracker(*client, Some(&[&*key]), bound, now));
         }
+        self.send_redirected(&mut tables);
+    }
+
+    /// How many changes this node has heard of, for [`Self::invalidate_stale`].
+    pub fn changes(&self) -> u64 {
+        lock(&self.tables).tracking.recent.count()
+    }
+
+    /// Invalidates for one client those keys that may have changed since [`Self::changes`] was `since`. The caller has
+    /// passed them to [`Self::note_reads`] before.
+    pub fn invalidate_stale<'k>(
+        &self,
+        client: u64,
+        keys: impl Iterator<Item = &'k [u8]>,
+        since: u64,
+        (bound, now): (Bound, u64),
+    ) {
+        let mut tables = lock(&self.tables);
+        let no_loop = tables.tracking.clients.get(&client).is_some_and(|tracker| tracker.mode.no_loop);
+        let has_changed = tables.tracking.recent.since(since, no_loop.then_some(client));
+        for key in keys.filter(|key| has_changed(key)) {
+            let Some(readers) = tables.tracking.readers.peek_mut(key) else { continue };
+            if let Some(at) = readers.iter().position(|reader| *reader == client) {
+                readers.swap_remove(at);
+                tables.tell_tracker(client, Some(&[key]), bound, now);
+            }
+        }
+        self.send_redirected(&mut tables);
+    }
+
+    /// Invalidates all keys for one client.
+    pub fn invalidate_all(&self, client: u64, (bound, now): (Bound, u64)) {
+        let mut tables = lock(&self.tables);
+        tables.tell_tracker(client, None, bound, now);
         self.send_redirected(&mut tables);
     }
 

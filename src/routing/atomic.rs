@@ -10,9 +10,11 @@ use super::{
     ConnKey, Executed, Key, PendingId, Request, Router, ShardIds, USUAL_SHARDS,
     attempt::{Attempt, Begun, TOO_LATE, Why, begin},
     execute::{is_held, run_bounded, settle},
+    failures::{Failures, Outcome},
     frame::LogPositions,
     room::Room,
     scripts::Habit,
+    trace::Recorder,
 };
 use crate::{
     clients::PortKind,
@@ -199,7 +201,7 @@ impl Router {
                 return self.run_on_worker(id);
             }
             let mut moment = Moment::new(self.now.wall, seed);
-            self.published.clear();
+            self.begin_run(request);
             self.attempt = has_scripts.then(|| Box::new(Attempt { has_grown, ..Attempt::default() }));
             let mark = out.mark();
             let lookups = self.lookups.clone();
@@ -223,7 +225,7 @@ impl Router {
             }
             drop(guards);
             let Some(why) = ended else {
-                self.publish_left();
+                self.finish_run(out);
                 return Executed::Done(written);
             };
             out.rewind(mark);
@@ -249,6 +251,24 @@ impl Router {
                 }
                 Why::Refused(error) => return refuse(&error, out),
             }
+        }
+    }
+
+    /// Drops what an earlier run has deferred: its messages, its errors and its trace.
+    pub(super) fn begin_run(&mut self, request: &Request<'_>) {
+        self.published.clear();
+        self.failures = Failures::default();
+        self.recorder = Recorder::new(request.trace);
+    }
+
+    /// Does what a run has deferred until it cannot restart any more. If it is traced, `out` holds nothing but its reply.
+    pub(super) fn finish_run(&mut self, out: &mut Reply) {
+        self.publish_left();
+        let failures = std::mem::take(&mut self.failures);
+        self.count_failures(failures);
+        if self.recorder.is_on() {
+            let reply = std::mem::replace(out, Reply::new(out.resp)).into_bytes();
+            out.extend(std::mem::take(&mut self.recorder).attach(reply));
         }
     }
 
@@ -319,12 +339,23 @@ impl Router {
         let ended = self.stopwatch.now(&*node.clock);
         moment.reached = Some(ended);
         let nanos = ended.saturating_sub(began);
-        self.tally.call(command.number, nanos);
+        // The client's session counts a script that is not part of a transaction, and its error.
+        let is_request = matches!((request.command.run, command.run), (Run::Script(_), Run::Script(_)));
+        if !is_request {
+            self.tally.call(command.number, nanos);
+        } else if self.attempt.as_ref().is_some_and(|attempt| attempt.running.is_some()) {
+            self.tally.add_time(command.number, nanos);
+        }
         self.note_time(command, nanos);
         if !command.flags.has(Flags::SKIP_SLOWLOG) && self.settings.stands_out(Kind::Slow, nanos / 1_000) {
             self.note_command(Kind::Slow, nanos / 1_000, kept(args), String::new(), String::new());
         }
-        if is_error(out.since(mark)) {
+        if is_request || !is_error(out.since(mark)) {
+            return;
+        }
+        if self.attempt.is_some() {
+            self.failures.add(Some(Outcome::failed(command)), out.since(mark));
+        } else {
             self.note_error(Some(command), out.since(mark));
         }
     }

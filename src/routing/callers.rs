@@ -172,12 +172,13 @@ impl Router {
         if !matches!(command.run, Run::Node(_)) {
             self.node.stats.served_for_peers.add(1);
         }
-        let frame::PeerRequest { db, resp, user, silent, waited, .. } = *request;
+        let frame::PeerRequest { db, resp, user, silent, waited, trace, .. } = *request;
         if db >= DATABASES {
             return self.fail(asker, &CommandError::DbOutOfRange);
         }
         let (door, tls, replica, waits) = (PortKind::Client, false, false, request.waits.is_some());
-        let view = Request { command, args, db, resp, user, silent, door, tls, replica, waits, waited };
+        let view =
+            Request { command, args, db, resp, user, silent, door, tls, replica, waits, waited, trace };
         let keys = self.keys(command, args);
         let mut place = self.place(&view, &keys);
         if self.must_queue(conn, &view, &keys, place) {

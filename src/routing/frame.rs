@@ -8,6 +8,7 @@ use ringfort_cluster::{Epoch, Offset, ShardId, Version};
 use ringfort_protocol::{Args, Resp, encode_command};
 use smallvec::SmallVec;
 
+use super::TraceLevel;
 use crate::{acl::UserId, commands::reply::FLAT_LIMIT, runtime::outgoing};
 
 /// No frame is longer than this: the longest command, or the longest reply, with its head.
@@ -22,6 +23,9 @@ const WAITS: u8 = 2;
 const WAITED: u8 = 4;
 const LAST_LOOK: u8 = 8;
 const OF_USER: u8 = 16;
+// These two are set only in format 4.
+const TRACE_READS: u8 = 32;
+const TRACE_ALL: u8 = 64;
 
 /// Stands for the number of positions in a reply frame that says [`Answer::NotPrimary`].
 const NOT_PRIMARY: u16 = u16::MAX;
@@ -60,6 +64,8 @@ pub struct PeerRequest<'a> {
     pub waited: bool,
     /// It is to be looked at soon or not at all; then there is nothing.
     pub last_look: bool,
+    /// Which commands of its scripts are reported in front of the reply.
+    pub trace: TraceLevel,
     /// The command in RESP.
     pub command: &'a [u8],
 }
@@ -117,7 +123,12 @@ fn put_request_head(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     let waits = u8::from(request.waits.is_some()) * WAITS + u8::from(request.waited) * WAITED;
     let has_user = request.user != UserId::NODE;
     let bits = u8::from(request.silent) * SILENT + waits + u8::from(request.last_look) * LAST_LOOK;
-    out.extend_from_slice(&[request.db, resp, bits + u8::from(has_user) * OF_USER]);
+    let trace = match request.trace {
+        TraceLevel::Off => 0,
+        TraceLevel::Reads => TRACE_READS,
+        TraceLevel::All => TRACE_ALL,
+    };
+    out.extend_from_slice(&[request.db, resp, bits + trace + u8::from(has_user) * OF_USER]);
     request.waits.inspect(|age| out.extend_from_slice(&age.to_le_bytes()));
     if has_user {
         out.extend_from_slice(&request.user.0.to_le_bytes());
@@ -158,6 +169,11 @@ pub fn request(body: &[u8]) -> Option<PeerRequest<'_>> {
         waits,
         waited: bits & WAITED != 0,
         last_look: bits & LAST_LOOK != 0,
+        trace: match bits & (TRACE_READS | TRACE_ALL) {
+            0 => TraceLevel::Off,
+            TRACE_READS => TraceLevel::Reads,
+            _ => TraceLevel::All,
+        },
         command,
     })
 }
@@ -282,6 +298,7 @@ mod tests {
             waits: None,
             waited: false,
             last_look: true,
+            trace: TraceLevel::Reads,
             command: b"*1\r\n$4\r\nPING\r\n",
         };
         let mut out = Vec::new();

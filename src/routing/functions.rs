@@ -3,6 +3,9 @@
 //! A change is made of the libraries that the primary of the first shard has, and given to it; if these have changed
 //! meanwhile, all begins anew. Then every node gets them. One that could not be reached asks later
 //! ([`Router::renew_libraries`]).
+//!
+//! A cluster client sends the same change to every primary and expects each to accept it. So on the cluster port, each node
+//! accepts a change once even if another node has made it already.
 
 use std::sync::Arc;
 
@@ -16,6 +19,7 @@ use super::{
     task::{Step, Steps},
 };
 use crate::{
+    clients::PortKind,
     commands::{
         Command, CommandError, Reply,
         error::is_error,
@@ -24,7 +28,7 @@ use crate::{
         transactions::shard::{SERVED, ask as ask_shard},
     },
     dump::{decode_libraries, encode_libraries},
-    scripting::{LIBRARIES_LIMIT, Libraries},
+    scripting::{LIBRARIES_LIMIT, Libraries, Shelf, library_name},
 };
 
 /// How often a change is tried while others change the libraries, or their owner is not known.
@@ -39,6 +43,40 @@ enum Change {
     Delete(Vec<u8>),
     Flush,
     Restore { codes: Vec<Vec<u8>>, policy: Policy },
+}
+
+impl Change {
+    /// The names of the libraries that it adds or deletes.
+    fn names(&self) -> Vec<String> {
+        match self {
+            Self::Load { code, .. } => library_name(code).into_iter().collect(),
+            Self::Restore { codes, .. } => codes.iter().filter_map(|code| library_name(code).ok()).collect(),
+            Self::Delete(name) => vec![String::from_utf8_lossy(name).into_owned()],
+            Self::Flush => Vec::new(),
+        }
+    }
+
+    /// Whether it would fail only because it was made already.
+    fn is_repeated(&self, libraries: &Libraries) -> bool {
+        let is_loaded = |code: &Vec<u8>| {
+            library_name(code)
+                .is_ok_and(|name| libraries.all.get(&name).is_some_and(|stored| stored.code == *code))
+        };
+        match self {
+            Self::Load { code, replaces: false } => is_loaded(code),
+            Self::Restore { codes, policy: Policy::Append } => codes.iter().all(is_loaded),
+            Self::Delete(name) => !libraries.all.contains_key(&*String::from_utf8_lossy(name)),
+            Self::Load { .. } | Self::Restore { .. } | Self::Flush => false,
+        }
+    }
+
+    /// Claims it for this node's cluster port. Returns whether all of it was unclaimed.
+    fn claim(&self, shelf: &Shelf) -> bool {
+        if matches!(self, Self::Flush | Self::Restore { policy: Policy::Flush, .. }) {
+            shelf.claim_all();
+        }
+        self.names().iter().filter(|name| !shelf.claim(name)).count() == 0
+    }
 }
 
 /// What becomes of libraries that are there already.
@@ -122,6 +160,7 @@ fn parse(request: &Owned, about: About) -> Result<Change, CommandError> {
 
 /// Makes a change on all nodes. Returns the name of the library that was loaded.
 async fn make(steps: &Steps, request: &Owned, change: Arc<Change>) -> Result<Option<String>, CommandError> {
+    let is_of_one_node = request.door == PortKind::Cluster;
     for _ in 0..ATTEMPTS {
         // While the first shard moves to another node, or nobody serves it, this waits.
         let served = ask_shard(&SERVED, ShardId(0), std::iter::empty());
@@ -140,12 +179,26 @@ async fn make(steps: &Steps, request: &Owned, change: Arc<Change>) -> Result<Opt
         };
         let known = ask(&GET, None).await;
         let Some(known) = known.and_then(|known| codec::decode::<Libraries>(&known).ok()) else { continue };
+        if is_of_one_node && change.is_repeated(&known) {
+            let (what, known) = (Arc::clone(&change), known.clone());
+            let claim = move |router: &mut Router, _| {
+                // The change may still be on its way to this node.
+                renew(&router.node, known);
+                what.claim(&router.node.libraries)
+            };
+            if steps.with(claim).await {
+                return Ok(change.names().pop().filter(|_| matches!(*change, Change::Load { .. })));
+            }
+        }
         let what = Arc::clone(&change);
         let (mut changed, name) = steps.with(move |router, _| router.changed_libraries(known, &what)).await?;
         let version = ask(&CHANGE, Some(&codec::encode(&changed))).await;
         if let Some(version) = version.and_then(|version| codec::decode(&version).ok()) {
             changed.version = version;
             at_all_nodes(steps, request, &PUT, Some(&codec::encode(&changed))).await;
+            if is_of_one_node {
+                steps.with(move |router, _| change.claim(&router.node.libraries)).await;
+            }
             return Ok(name);
         }
         // Another change came first, or the first shard has begun to move.

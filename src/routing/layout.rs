@@ -75,6 +75,7 @@ mod tests {
                 replica: false,
                 waits: false,
                 waited: false,
+                trace: crate::routing::TraceLevel::Off,
             };
             let count = command.keys[0].indices(args).count();
             Layout::of(&request, count, gather).map(|layout| {

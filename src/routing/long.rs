@@ -95,7 +95,7 @@ impl Router {
             self.attempt = Some(Box::new(Attempt { begun, running, ..Attempt::default() }));
         }
         let mut moment = Moment::new(now, seed);
-        self.published.clear();
+        self.begin_run(&view);
         let (mut out, mut written) = (Reply::new(view.resp), LogPositions::new());
         self.run_all(&node, &mut guards, &view, &transaction, &keys, &mut moment, &mut out);
         let mut took = node.clock.boot().saturating_sub(began);
@@ -108,7 +108,7 @@ impl Router {
         }
         self.parking.workers.end(&running);
         if why.is_none() {
-            self.publish_left();
+            self.finish_run(&mut out);
         }
         let mut logged = false;
         for (guard, (_, before)) in guards.iter_mut().zip(begun) {

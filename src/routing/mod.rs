@@ -24,6 +24,7 @@ mod coordinator;
 mod evicting;
 mod execute;
 mod expiring;
+mod failures;
 mod first_key;
 pub mod frame;
 mod functions;
@@ -43,6 +44,7 @@ mod room;
 mod routes;
 mod scan;
 mod scatter;
+mod script_calls;
 mod script_host;
 mod script_texts;
 mod scripts;
@@ -53,6 +55,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 mod together;
+mod trace;
 mod turn;
 mod unrouted;
 mod users;
@@ -72,8 +75,8 @@ use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
 use self::{
-    attempt::Attempt, evicting::Evicting, order::Order, pending::Table, routes::Route, scripts::Scripts,
-    watermarks::Watermarks,
+    attempt::Attempt, evicting::Evicting, failures::Failures, order::Order, pending::Table, routes::Route,
+    scripts::Scripts, trace::Recorder, watermarks::Watermarks,
 };
 pub use self::{
     batch::{Batch, Seen},
@@ -84,6 +87,7 @@ pub use self::{
     pending::PendingId,
     replicated::WaitFor,
     routes::Place,
+    trace::{Trace, TraceLevel},
     turn::Counted,
     walk::is_walk,
     watermarks::WatermarkSet,
@@ -172,6 +176,8 @@ pub struct Request<'a> {
     pub waits: bool,
     /// It has begun to before: it has seen its keys, and goes on waiting whatever they hold by now.
     pub waited: bool,
+    /// Which commands of its scripts are reported in front of the reply.
+    pub trace: TraceLevel,
 }
 
 /// A request that outlives the buffer that it came in.
@@ -188,19 +194,35 @@ struct Owned {
     replica: bool,
     waits: bool,
     waited: bool,
+    trace: TraceLevel,
 }
 
 impl Owned {
     fn as_request(&self) -> Request<'_> {
-        let Self { command, ref args, db, resp, user, silent, door, tls, replica, waits, waited } = *self;
-        Request { command, args: args.as_args(), db, resp, user, silent, door, tls, replica, waits, waited }
+        let Self { command, ref args, db, resp, user, silent, door, tls, replica, waits, waited, trace } =
+            *self;
+        Request {
+            command,
+            args: args.as_args(),
+            db,
+            resp,
+            user,
+            silent,
+            door,
+            tls,
+            replica,
+            waits,
+            waited,
+            trace,
+        }
     }
 
     /// A request that this one needs, in the same database, for the same client. It does not wait for data.
     fn step(&self, command: &'static Command, args: OwnedArgs) -> Self {
         let Self { db, resp, user, silent, .. } = *self;
         let (door, tls, replica, waits, waited) = (PortKind::Client, false, false, false, false);
-        Self { command, args, db, resp, user, silent, door, tls, replica, waits, waited }
+        let trace = TraceLevel::Off;
+        Self { command, args, db, resp, user, silent, door, tls, replica, waits, waited, trace }
     }
 }
 
@@ -211,8 +233,8 @@ impl Request<'_> {
     }
 
     fn to_owned(self) -> Owned {
-        let Self { command, args, db, resp, user, silent, door, tls, replica, waits, waited } = self;
-        Owned { command, args: args.into(), db, resp, user, silent, door, tls, replica, waits, waited }
+        let Self { command, args, db, resp, user, silent, door, tls, replica, waits, waited, trace } = self;
+        Owned { command, args: args.into(), db, resp, user, silent, door, tls, replica, waits, waited, trace }
     }
 }
 
@@ -266,6 +288,10 @@ pub struct Router {
     /// Messages that scripts publish when they are done.
     published: Vec<Message>,
     unannounced: changes::Unannounced,
+    /// The commands of the scripts that are running.
+    recorder: Recorder,
+    /// The errors of these commands.
+    failures: Failures,
     /// What sessions asked the loop to do, and to answer later.
     pub for_later: Vec<(Asker, Later)>,
     /// Connections whose command has begun to wait for data.
@@ -389,6 +415,8 @@ impl Router {
             writer: None,
             published: Vec::new(),
             unannounced: Default::default(),
+            recorder: Recorder::default(),
+            failures: Failures::default(),
             for_later: Vec::new(),
             waiting: Vec::new(),
             dead: Vec::new(),

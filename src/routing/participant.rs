@@ -12,7 +12,7 @@ use ringfort_protocol::{Args, OwnedArgs, Resp};
 use smallvec::smallvec;
 
 use super::{
-    Asker, Executed, LogPositions, Owned, PendingId, Request, Router,
+    Asker, Executed, LogPositions, Owned, PendingId, Request, Router, TraceLevel,
     atomic::{Guards, Moment},
     coordinator::{self, NO, YES},
     execute::settle,
@@ -47,6 +47,12 @@ use crate::{
 
 /// Who hears nothing for this long of a transaction that holds keys asks the other shards, in nanoseconds.
 const PATIENCE_NS: u64 = 100_000_000;
+
+/// If that is longer, it waits this long for each word of the transaction while the coordinator lives, in nanoseconds.
+const WORD_NS: u64 = 20_000;
+
+/// The longest that it waits for a living coordinator, in nanoseconds.
+const GRACE_NS: u64 = 60_000_000_000;
 
 /// How long a transaction that was applied is left to its coordinator, in nanoseconds.
 const MEMORY_NS: u64 = 1_000_000_000;
@@ -369,7 +375,9 @@ impl Router {
             let Some(table) = core.transactions.as_deref_mut() else { continue };
             let (mut open, mut left) = (Vec::new(), Vec::new());
             for (id, prepared) in table.all_prepared() {
-                if now.saturating_sub(prepared.heard) >= PATIENCE_NS {
+                let silence = now.saturating_sub(prepared.heard);
+                let is_left = || !self.topology.is_alive(id.by.member);
+                if silence >= PATIENCE_NS && (is_left() || silence >= grace(prepared)) {
                     // The others are asked once, and wait for a primary for so long.
                     prepared.heard = now + HOLD_NS;
                     open.push((*id, Arc::clone(&prepared.shards)));
@@ -419,7 +427,9 @@ impl Router {
         let (db, silent, tls, replica, waits, waited) = (0, true, false, false, false, false);
         let args = OwnedArgs::default();
         let (command, user) = (&Command::BASE, UserId::NODE);
-        let request = Owned { command, args, db, resp, user, silent, door, tls, replica, waits, waited };
+        let trace = TraceLevel::Off;
+        let request =
+            Owned { command, args, db, resp, user, silent, door, tls, replica, waits, waited, trace };
         let stay = self.new_stay(&request.as_request());
         let id = self.add(asker, Arc::new(request), &[], stay);
         self.begin(id, Follows::Nothing, work);
@@ -433,6 +443,17 @@ const TOO_LATE: CommandError = CommandError::other(
 
 const UNREADABLE: CommandError =
     CommandError::other("ERR a node sent a request about transactions that cannot be read");
+
+/// The time that a coordinator gets to prepare a transaction in all shards, in nanoseconds. Asking a shard that has not got its
+/// part yet ends the attempt, so a large transaction would never finish without it. The size is estimated from one part; if
+/// that is too little, the time grows with each retry.
+fn grace(prepared: &Prepared) -> u64 {
+    let logged = prepared.request.as_args();
+    let Some(terms) = terms_of(logged) else { return 0 };
+    let words = request_of(logged).len().saturating_mul(terms.shards.len()) as u64;
+    let retried_ms = terms.now.saturating_sub(terms.age);
+    words.saturating_mul(WORD_NS).saturating_add(retried_ms.saturating_mul(2_000_000)).min(GRACE_NS)
+}
 
 fn moment_of(terms: &Terms) -> Moment {
     Moment::new(terms.now, terms.random)

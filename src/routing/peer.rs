@@ -84,6 +84,7 @@ impl PeerQueue {
             waits,
             waited,
             last_look,
+            trace: request.trace,
             command: &[],
         };
         frame::put_request_for(self.out.tail(), &frame, request.args);
@@ -100,9 +101,20 @@ impl PeerQueue {
         let mut command = Vec::new();
         encode_command(&mut command, words.into_iter());
         let (db, user, silent, waits, waited, last_look) = (0, UserId::NODE, false, None, false, false);
-        let command = &command;
-        let frame =
-            frame::PeerRequest { id, version, db, resp, user, silent, waits, waited, last_look, command };
+        let (command, trace) = (&command, super::TraceLevel::Off);
+        let frame = frame::PeerRequest {
+            id,
+            version,
+            db,
+            resp,
+            user,
+            silent,
+            waits,
+            waited,
+            last_look,
+            trace,
+            command,
+        };
         frame::put_request(self.out.tail(), &frame);
     }
 

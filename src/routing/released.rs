@@ -47,7 +47,8 @@ const LATER: CommandError =
     CommandError::other("ERR this command can be used as soon as all nodes of the cluster run this release");
 
 /// Commands on data that nodes of commit 19bdc3d do not know.
-const NEWER_COMMANDS: [&str; 6] = ["delex", "digest", "increx", "xackdel", "xdelex", "xnack"];
+const NEWER_COMMANDS: [&str; 8] =
+    ["delex", "digest", "increx", "xackdel", "xcfgset", "xdelex", "xidmprecord", "xnack"];
 
 const HALF_DONE: CommandError = CommandError::other(
     "ERR The keys were changed by others at the same time; some of them have been changed by this command, and the others \
@@ -268,10 +269,22 @@ mod tests {
     fn told(command: &'static Command, words: &[&[u8]]) -> Option<(String, Resp)> {
         let args: OwnedArgs = std::iter::once(command.name.as_bytes()).chain(words.iter().copied()).collect();
         let (db, resp, user, silent, door, tls) = (0, Resp::V3, UserId::NODE, false, PortKind::Client, false);
-        let (replica, waits, waited) = (false, false, false);
+        let (replica, waits, waited, trace) = (false, false, false, crate::routing::TraceLevel::Off);
         let args = args.as_args();
-        let (args, resp) =
-            request(&Request { command, args, db, resp, user, silent, door, tls, replica, waits, waited })?;
+        let (args, resp) = request(&Request {
+            command,
+            args,
+            db,
+            resp,
+            user,
+            silent,
+            door,
+            tls,
+            replica,
+            waits,
+            waited,
+            trace,
+        })?;
         let words: Vec<_> = args.as_args().iter().map(|word| word.escape_ascii().to_string()).collect();
         Some((words.join(" "), resp))
     }

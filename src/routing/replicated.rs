@@ -11,7 +11,7 @@ use ringfort_cluster::{Epoch, Offset, ShardId};
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{
-    Asker, Executed, LogPositions, Owned, PendingId, Request, Route, Router,
+    Asker, Executed, LogPositions, Owned, PendingId, Request, Route, Router, TraceLevel,
     clients::Ending,
     combine::combine,
     pending::{Answer, State},
@@ -82,7 +82,9 @@ impl Router {
         let (command, db, silent, replica, waits, waited) =
             (&UNTIL_REPLICATED, 0, false, false, false, false);
         let (resp, user, door, tls) = (Default::default(), UserId::NODE, PortKind::Client, false);
-        let request = Owned { command, args, db, resp, user, silent, door, tls, replica, waits, waited };
+        let trace = TraceLevel::Off;
+        let request =
+            Owned { command, args, db, resp, user, silent, door, tls, replica, waits, waited, trace };
         let view = request.as_request();
         let (place, stay) = (self.place(&view, &[]), self.new_stay(&view));
         let request = Arc::new(request);

@@ -11,8 +11,11 @@ use super::{
     Owned, Router,
     changes::messages,
     coordinator::OwnedCall,
-    scripts::{Calls, INLINE_NS, NO_SCRIPT, log},
+    failures::Failures,
+    script_calls::Calls,
+    scripts::{INLINE_NS, NO_SCRIPT, log},
     task::Step,
+    trace::Recorder,
     workers::Run as Running,
 };
 use crate::{
@@ -61,6 +64,10 @@ pub(super) struct Wants {
     pub(super) published: Vec<Message>,
     /// What is to be counted then.
     pub(super) lookups: Lookups,
+    /// The errors that are to be counted then.
+    pub(super) failures: Failures,
+    /// The commands that scripts have run.
+    pub(super) recorder: Recorder,
 }
 
 /// The replies of commands, their effects, and what they still need.
@@ -79,19 +86,26 @@ impl Router {
         let has = given.copies.iter().map(|copy| (copy.db, copy.name.as_slice())).collect::<BTreeSet<_>>();
         self.on_copies(request, &given.copies, moment, |router, opened| {
             let mut wants = Wants::default();
-            router.published.clear();
+            router.begin_run(&request.as_request());
             let mut replies = Vec::with_capacity(calls.len());
             for call in calls {
                 let call = call.as_call();
-                replies.push(match call.command.run {
+                let reply = match call.command.run {
                     Run::Script(_) => {
                         let on = On { request, given, has: &has, opened, wants: &mut wants, running };
                         router.run_script_on(on, &call, moment)
                     }
                     _ => opened.run(&call),
-                });
+                };
+                // The client's session counts an error that is the whole reply.
+                if matches!(request.command.run, Run::Atomic) && is_error(&reply) {
+                    router.failures.add(None, &reply);
+                }
+                replies.push(reply);
             }
             wants.published = std::mem::take(&mut router.published);
+            wants.failures = std::mem::take(&mut router.failures);
+            wants.recorder = std::mem::take(&mut router.recorder);
             let classes = router.settings.events;
             for (db, key, event) in opened.take_events() {
                 wants.published.extend(messages(classes, db, &key, event));
@@ -122,6 +136,7 @@ impl Router {
             out.error(&error);
             out.into_bytes()
         };
+        self.recorder.begin_script();
         let script = match self.prepare_script(call) {
             Ok(Some(script)) => script,
             Ok(None) => return refused(NO_SCRIPT),
@@ -136,6 +151,7 @@ impl Router {
         // Without a reply: it misses something, and runs anew.
         let reply = scripts.run(&script, moment.1, resp, &mut host).unwrap_or_default();
         self.scripts = Some(scripts);
+        self.failures.end_script(&reply);
         reply
     }
 }
@@ -208,6 +224,9 @@ impl Host for OnCopies<'_, '_> {
         let mut out = Reply::new(resp);
         if let Some(call) = self.calls.next(self.router, args, &mut out) {
             self.run(&call, resp, &mut out)?;
+            if is_error(&out.bytes) {
+                self.router.failures.add(None, &out.bytes);
+            }
         }
         reply.extend(out.into_bytes());
         Ok(())

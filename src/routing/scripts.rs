@@ -16,19 +16,17 @@ use super::{
     attempt::Why,
     execute::is_held,
     room::Room,
+    script_calls::Calls,
     split::transaction,
     task::Follows,
     together::together,
-    users::Rights,
 };
 use crate::{
-    clients::{Client, PortKind, Shared},
     commands::{
         CommandError, Flags, Reply, Run, connection,
         error::is_error,
         long::LONG_BYTES,
-        pubsub::Message,
-        scripting::{Rules, Script, called, count_of_keys},
+        scripting::{Rules, Script, count_of_keys},
         transactions::request::{Call, Transaction},
     },
     node::Node,
@@ -321,7 +319,7 @@ impl Router {
     }
 
     /// Whether a script, or one of its commands, is refused for lack of memory. It has waited for memory before it began.
-    fn is_out_of_memory(&mut self, call: &Call<'_>) -> bool {
+    pub(super) fn is_out_of_memory(&mut self, call: &Call<'_>) -> bool {
         self.is_under_pressure() && self.room_for(&self.keys(call.command, call.args)) == Room::Full
     }
 
@@ -363,6 +361,7 @@ impl Router {
         moment: &mut Moment,
         out: &mut Reply,
     ) {
+        self.recorder.begin_script();
         let script = match self.prepare_script(call) {
             Ok(Some(script)) => script,
             Ok(None) => return self.begin_anew(Why::Unknown),
@@ -381,6 +380,7 @@ impl Router {
         let mut host = InPlace { router: self, node, guards, request: *request, moment, calls, until };
         // Where it was interrupted, it begins anew.
         if let Ok(reply) = scripts.run(&script, seed, out.resp, &mut host) {
+            self.failures.end_script(&reply);
             out.extend(reply);
             if !stays && self.attempt.as_ref().is_some_and(|attempt| !attempt.has_grown) {
                 scripts.habits.put(name, Habit::Stays);
@@ -395,87 +395,11 @@ impl Router {
             attempt.why.get_or_insert(why);
         }
     }
-
-    /// Runs a command about the connection or the server for a script. Returns the database that is selected then.
-    fn run_for_script(&mut self, call: &Call<'_>, out: &mut Reply) -> u8 {
-        let Run::Session(handler) = call.command.run else { return call.db };
-        let client = self.script_client.take();
-        let mut client = client.unwrap_or_else(|| {
-            Client::new(Shared::of_scripts(), PortKind::Client, self.node.users.default_user())
-        });
-        client.db = call.db;
-        if self.run_session(call.command, handler, call.args, &mut client, out).is_some() {
-            out.error(&CommandError::other("ERR This Redis command is not allowed from script"));
-        }
-        let db = client.db;
-        self.script_client = Some(client);
-        db
-    }
 }
 
 /// By what a loop remembers a script.
 fn name_of(call: &Call<'_>) -> Option<u64> {
     matches!(call.command.run, Run::Script(_)).then(|| xxh3_64(call.args.at(1)))
-}
-
-/// What all commands of one script have in common.
-pub(super) struct Calls {
-    pub(super) db: u8,
-    pub(super) rules: Rules,
-    /// What the user may do whose client runs the script.
-    pub(super) rights: Rights,
-    pub(super) has_written: bool,
-    /// The time for all of them, in Unix milliseconds.
-    pub(super) now: u64,
-}
-
-impl Calls {
-    /// Whether the user may run a command, for `redis.acl_check_cmd`. `None` if there is no such command.
-    pub(super) fn may_run(&self, args: Args<'_>) -> Option<bool> {
-        let command = crate::commands::named(args).ok()?;
-        Some(self.rights.allow(&Call { command, args, db: self.db }))
-    }
-
-    /// The command that a script wants to run, if it may; `None` if it was run already.
-    pub(super) fn next<'a>(
-        &mut self,
-        router: &mut Router,
-        args: Args<'a>,
-        out: &mut Reply,
-    ) -> Option<Call<'a>> {
-        let call = called(args, self.db, self.rules);
-        let call = match call.and_then(|call| self.rights.check_in_script(router, &call).map(|()| call)) {
-            Ok(call) => call,
-            Err(error) => {
-                out.error(&error);
-                return None;
-            }
-        };
-        if call.command.name == "time" {
-            out.array(2);
-            out.bulk((self.now / 1_000).to_string().as_bytes());
-            out.bulk((self.now % 1_000 * 1_000).to_string().as_bytes());
-            return None;
-        }
-        if matches!(call.command.name, "publish" | "spublish") {
-            // The script may have to begin anew, so this is sent when it is done.
-            let message = Message::of(call.args);
-            out.count(router.node.pubsub.receivers(message.kind, &message.channel));
-            router.published.push(message);
-            return None;
-        }
-        if matches!(call.command.run, Run::Session(_)) {
-            // SELECT counts for the commands behind it.
-            self.db = router.run_for_script(&call, out);
-            return None;
-        }
-        let needs_memory = call.command.flags.has(Flags::DENYOOM) && !self.rules.ignores_memory;
-        if needs_memory && !self.has_written && router.is_out_of_memory(&call) {
-            out.error(&CommandError::OutOfMemory);
-            return None;
-        }
-        Some(call)
-    }
 }
 
 /// Runs the commands of a script under the locks of their shards.

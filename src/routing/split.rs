@@ -18,6 +18,7 @@ use super::{
     pending::Answer,
     task::Steps,
     together::{Failed, run_together},
+    trace::Recorder,
 };
 use crate::commands::{
     CommandError, Gather, Reply, Run, Spread,
@@ -75,7 +76,7 @@ pub(super) async fn transaction(steps: Steps, request: Arc<Owned>) -> Answer {
     let mut written = LogPositions::new();
     let done = match how {
         How::ByShard(plan, sources) => match carry_out(&steps, &request, &plan, &mut written).await {
-            Outcome::Applied(replies) => Ok(join(sources, replies, request.resp)),
+            Outcome::Applied(replies) => Ok((join(sources, replies, request.resp), Recorder::default())),
             Outcome::Changed | Outcome::Stale => Err(Failed::Changed),
             Outcome::Elsewhere => {
                 // It begins anew, and waits where it must until the slots of its keys are settled.
@@ -91,13 +92,14 @@ pub(super) async fn transaction(steps: Steps, request: Arc<Owned>) -> Answer {
     };
     let mut out = Reply::new(request.resp);
     match done {
-        Ok(replies) => {
+        Ok((replies, recorder)) => {
             run_apart(&steps, &request, after, &mut beside).await;
             out.array(replies.len() + beside.len());
             let mut replies = replies.into_iter();
             for place in 0..replies.len() + beside.len() {
                 out.bytes.extend(beside.remove(&place).or_else(|| replies.next()).unwrap_or_default());
             }
+            out.bytes = recorder.attach(out.bytes);
         }
         Err(Failed::Changed) => out.null_array(),
         Err(Failed::Refused(answer)) => out.bytes = answer.reply,

@@ -29,8 +29,8 @@ use super::{
 };
 use crate::commands::{CommandError, session::Later};
 
-/// Tasks of one loop that may be under way at a time.
-const TASKS_LIMIT: usize = 100_000;
+/// Tasks of one loop that may be under way at a time. Their memory counts against `maxmemory-clients`.
+const TASKS_LIMIT: usize = 1_000_000;
 
 /// Reads that a task has under way at a time.
 const READS: usize = 64;

@@ -23,10 +23,11 @@ use super::{
     pending::Answer,
     released,
     scan::NONSENSE,
-    script_host::Given,
+    script_host::{self, Given},
     script_texts::learn,
     scripts::KILLED,
     task::{Step, Steps},
+    trace::Recorder,
 };
 use crate::{
     commands::{
@@ -35,13 +36,12 @@ use crate::{
         external::{GET_EXTERNAL, TOO_LARGE, Wanted},
         generic::carry::{CARRY_LIMIT, FETCH, fingerprint},
         long::LONG_BYTES,
-        pubsub::Message,
         resolve_effect,
         scratch::{Copied, Opened, Scratch, Setting},
         transactions::request::{Condition, Holds},
     },
     env::random::Dice,
-    store::{Access, Lookups, log},
+    store::{Access, log},
 };
 
 /// How often commands are run anew because their keys change meanwhile, before they are given up: many clients that change
@@ -57,8 +57,14 @@ const LOOKS: usize = 1024;
 /// Bytes of their names, likewise: far below what a request to another node may have.
 const LOOK_BYTES: usize = 4 << 20;
 
-/// How often a script may ask for more keys.
-const ROUNDS: u8 = 100;
+/// A script that has asked for more keys this often moves to a worker, and [`REOPENED_LIMIT`] applies.
+const ROUNDS: usize = 100;
+
+/// Bytes of values and answers that all runs of such a script may open together. Each run opens all that was fetched so far.
+const REOPENED_LIMIT: usize = 1 << 30;
+
+/// What a value or an answer counts against that limit beside its bytes.
+const COPY_BYTES: usize = 128;
 
 const NEEDS_MORE: CommandError = CommandError::other(
     "ERR The script goes on asking for more keys of other nodes; declare them, or give them a common hash tag, as in \
@@ -75,7 +81,7 @@ pub(super) async fn together(steps: Steps, request: Arc<Owned>) -> Answer {
     let call = OwnedCall { command: request.command, args: request.args.clone(), db: request.db };
     let mut written = LogPositions::new();
     match run_together(&steps, &request, &[call], &[], &mut written).await {
-        Ok(replies) => Answer { reply: replies.concat(), written, walked: None },
+        Ok((replies, recorder)) => Answer { reply: recorder.attach(replies.concat()), written, walked: None },
         Err(Failed::Ended(ending)) => ending.reply(request.resp).into(),
         Err(Failed::Refused(answer)) => answer,
         Err(Failed::Changed) => GO_ON_CHANGING.into(),
@@ -103,14 +109,15 @@ impl From<CommandError> for Failed {
     }
 }
 
-/// Runs commands as one, on copies of the values of their keys, if the conditions hold. Returns their replies.
+/// Runs commands as one, on copies of the values of their keys, if the conditions hold. Returns their replies and
+/// their trace.
 pub(super) async fn run_together(
     steps: &Steps,
     request: &Arc<Owned>,
     calls: &[OwnedCall],
     conditions: &[Condition],
     written: &mut LogPositions,
-) -> Result<Vec<Vec<u8>>, Failed> {
+) -> Result<(Vec<Vec<u8>>, Recorder), Failed> {
     let is_alone = calls.len() == 1 && conditions.is_empty();
     learn(steps, request, calls).await;
     let mut bytes = 0;
@@ -124,14 +131,12 @@ pub(super) async fn run_together(
         if let Some(ending) = steps.ending().filter(|ending| *ending != Ending::TimedOut) {
             return Err(ending.into());
         }
-        let Ran { copies, replies, effects, published, lookups } =
-            run_on(steps, request, calls, copies).await?;
+        let Ran { copies, replies, effects, deferred } = run_on(steps, request, calls, copies).await?;
         // A single command that has changed nothing has seen what was there, one key after the other. A script may have
         // read more than one.
         let is_script = matches!(request.command.run, Run::Script(_)) && copies.len() > 1;
         if is_alone && !is_script && effects.is_empty() {
-            tell(steps, published, lookups).await;
-            return Ok(replies);
+            return Ok((replies, finish(steps, deferred).await));
         }
         let conditions = conditions.to_vec();
         let (copies, plan, is_mixed) = steps
@@ -150,8 +155,7 @@ pub(super) async fn run_together(
         };
         match outcome {
             Outcome::Applied(_) => {
-                tell(steps, published, lookups).await;
-                return Ok(replies);
+                return Ok((replies, finish(steps, deferred).await));
             }
             Outcome::Changed => return Err(Failed::Changed),
             Outcome::Stale | Outcome::Elsewhere => {}
@@ -167,17 +171,18 @@ struct Ran {
     copies: Vec<Copied>,
     replies: Vec<Vec<u8>>,
     effects: Vec<u8>,
-    published: Vec<Message>,
-    lookups: Lookups,
+    deferred: script_host::Wants,
 }
 
-/// Publishes and counts what commands have left for the time when they are done.
-async fn tell(steps: &Steps, messages: Vec<Message>, lookups: Lookups) {
+/// Publishes and counts what commands have deferred until they are done. Returns their trace.
+async fn finish(steps: &Steps, deferred: script_host::Wants) -> Recorder {
     let work = move |router: &mut Router, _| {
-        router.lookups.add(&lookups);
-        router.publish_messages(messages);
+        router.lookups.add(&deferred.lookups);
+        router.publish_messages(deferred.published);
+        router.count_failures(deferred.failures);
+        deferred.recorder
     };
-    steps.with(work).await;
+    steps.with(work).await
 }
 
 /// Runs commands on copies. Scripts among them may need more, which is fetched; then all run anew, with the same time and
@@ -191,7 +196,10 @@ async fn run_on(
     let mut given = Given { copies, answers: BTreeMap::new() };
     let mut is_long = bytes_of(&given.copies) > LONG_BYTES;
     let (now, seed) = steps.with(|router, _| (router.now.wall, router.dice.roll())).await;
-    for _ in 0..ROUNDS {
+    let (mut round, mut reopened) = (0, 0);
+    while round < ROUNDS || reopened <= REOPENED_LIMIT {
+        round += 1;
+        is_long |= round > ROUNDS;
         let (asked, run) = (Arc::clone(request), calls.to_vec());
         let (is, done) = if is_long {
             let work = move |worker: &mut Router| {
@@ -216,13 +224,7 @@ async fn run_on(
             continue;
         }
         if wants.keys.is_empty() && wants.answers.is_empty() {
-            return Ok(Ran {
-                copies: given.copies,
-                replies,
-                effects,
-                published: wants.published,
-                lookups: wants.lookups,
-            });
+            return Ok(Ran { copies: given.copies, replies, effects, deferred: wants });
         }
         given.copies.extend(fetch_keys(steps, request, wants.keys).await?);
         for (question, step) in wants.answers {
@@ -230,9 +232,11 @@ async fn run_on(
             given.answers.insert(question, answer.reply);
         }
         let answers: usize = given.answers.values().map(Vec::len).sum();
-        if bytes_of(&given.copies) + answers > CARRY_LIMIT {
+        let bytes = bytes_of(&given.copies) + answers;
+        if bytes > CARRY_LIMIT {
             return Err(TOO_LARGE.into());
         }
+        reopened += bytes + (given.copies.len() + given.answers.len()) * COPY_BYTES;
     }
     Err(NEEDS_MORE.into())
 }

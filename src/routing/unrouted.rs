@@ -29,7 +29,7 @@ const LAST_LOOK_NS: u64 = 1_000_000_000;
 const NO_LEASE_NS: u64 = 1_000_000_000;
 
 /// Requests of one loop that may wait for somebody to serve their shards.
-const UNROUTED_LIMIT: usize = 100_000;
+const UNROUTED_LIMIT: usize = 1_000_000;
 
 /// Bytes of these requests.
 const UNROUTED_BYTES_LIMIT: usize = 256 << 20;

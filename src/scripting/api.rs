@@ -25,12 +25,18 @@ const LEVELS: [(&str, LogLevel); 4] = [
 const REPLICATION: [(&str, i64); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
+/// The version of Valkey whose scripting API is provided: `server.VALKEY_VERSION`.
+const VALKEY_VERSION: [u8; 3] = [9, 1, 0];
+
 /// Adds the tables and functions to a new state. `version` is what `redis.REDIS_VERSION` says.
 pub(super) fn install(lua: &Lua, version: [u8; 3]) -> mlua::Result<()> {
     let redis = lua.create_table()?;
-    let [major, minor, patch] = version;
-    redis.set("REDIS_VERSION", format!("{major}.{minor}.{patch}"))?;
-    redis.set("REDIS_VERSION_NUM", u32::from_be_bytes([0, major, minor, patch]))?;
+    for (product, [major, minor, patch]) in [("REDIS", version), ("VALKEY", VALKEY_VERSION)] {
+        redis.set(format!("{product}_VERSION"), format!("{major}.{minor}.{patch}"))?;
+        redis.set(format!("{product}_VERSION_NUM"), u32::from_be_bytes([0, major, minor, patch]))?;
+    }
+    // The same name as `server_name` in INFO.
+    redis.set("SERVER_NAME", "ringfort")?;
     for (number, (name, _)) in LEVELS.iter().enumerate() {
         redis.set(*name, number)?;
     }
@@ -139,7 +145,7 @@ fn log(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
     let level = lua.coerce_number(args[0].clone())?;
     let level = level.ok_or_else(|| Raised::reply("First argument must be a number (log level)."))?;
     let level = usize::try_from(level as i64).ok().and_then(|level| LEVELS.get(level));
-    let (_, level) = level.ok_or_else(|| Raised::reply("Invalid debug level."))?;
+    let (_, level) = level.ok_or_else(|| Raised::reply("Invalid log level."))?;
     let most = running::with(|run| run.state.memory_limit);
     let mut message = Vec::new();
     for (at, arg) in args.iter().skip(1).enumerate() {

@@ -60,7 +60,7 @@ pub(super) fn read_script(text: &[u8]) -> Result<(Option<Flags>, &[u8]), String>
     let quote = |problem: &str, word: &[u8]| format!("ERR {problem}: {}", String::from_utf8_lossy(word));
     let (mut words, code) = split_shebang(text).ok_or("ERR Invalid script shebang")?;
     let engine = words.next().unwrap_or_default();
-    if engine != b"#!lua" {
+    if !engine.eq_ignore_ascii_case(b"#!lua") {
         return Err(quote("Unexpected engine in script shebang", engine));
     }
     let mut flags = Flags::default();

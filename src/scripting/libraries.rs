@@ -1,18 +1,23 @@
 //! The libraries of functions that all nodes have. One node changes them at a time, and each keeps them on its disk.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{FunctionInfo, Library};
+use crate::runtime::lock::lock;
 
 /// Bytes that all libraries may have together: they go to each node in one message.
 pub const LIBRARIES_LIMIT: usize = 8 << 20;
+
+/// Libraries for which a node remembers an unclaimed change. More than fit into [`LIBRARIES_LIMIT`].
+const UNCLAIMED_LIMIT: usize = 1 << 17;
 
 /// All libraries, as of one version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +83,8 @@ pub struct Shelf {
     now: ArcSwap<Libraries>,
     /// Where they are kept.
     file: OnceLock<PathBuf>,
+    /// Hashes of the names of libraries that have changed since [`Shelf::claim`] last named them.
+    unclaimed: Mutex<BTreeSet<u64>>,
 }
 
 impl Shelf {
@@ -98,11 +105,31 @@ impl Shelf {
 
     /// Takes over libraries if they are newer. Returns whether they are.
     pub fn renew(&self, libraries: &Arc<Libraries>) -> bool {
-        let before = self.now.rcu(|now| match now.version < libraries.version {
-            true => Arc::clone(libraries),
-            false => Arc::clone(now),
-        });
-        before.version < libraries.version
+        let mut unclaimed = lock(&self.unclaimed);
+        let before = self.load();
+        if before.version >= libraries.version {
+            return false;
+        }
+        let names = before.all.keys().chain(libraries.all.keys());
+        for name in names.filter(|name| before.all.get(*name) != libraries.all.get(*name)) {
+            if unclaimed.len() >= UNCLAIMED_LIMIT {
+                unclaimed.pop_first();
+            }
+            unclaimed.insert(xxh3_64(name.as_bytes()));
+        }
+        self.now.store(Arc::clone(libraries));
+        true
+    }
+
+    /// Claims the last change of a library for a request to this node's cluster port. Returns whether it was unclaimed:
+    /// each node claims each change once.
+    pub fn claim(&self, name: &str) -> bool {
+        lock(&self.unclaimed).remove(&xxh3_64(name.as_bytes()))
+    }
+
+    /// Claims all changes so far.
+    pub fn claim_all(&self) {
+        lock(&self.unclaimed).clear();
     }
 }
 

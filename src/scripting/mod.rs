@@ -1,4 +1,4 @@
-//! Lua: runs scripts and functions as Redis 7.0 does, on behalf of a [`Host`].
+//! Lua: runs scripts and functions as Redis and Valkey do, on behalf of a [`Host`].
 //!
 //! An [`Engine`] is one Lua state with Redis' sandbox: the libraries, `redis.call` and its relatives, the conversions
 //! between Lua and RESP, and the limits. It knows neither keys nor nodes: whatever a script asks of the server goes to

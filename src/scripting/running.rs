@@ -144,7 +144,8 @@ impl Command {
         for arg in args {
             match arg {
                 Content::Text(text) => self.push(text, most),
-                Content::Number(number) => self.push(format_double(number).as_bytes(), most),
+                // Adding 0 turns -0 into 0.
+                Content::Number(number) => self.push(format_double(number + 0.0).as_bytes(), most),
                 _ => {
                     return Err(Raised::reply("Lua redis lib command arguments must be strings or integers"));
                 }

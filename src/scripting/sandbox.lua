@@ -226,6 +226,9 @@ for _, name in next, { "dofile", "getfenv", "loadfile", "module", "newproxy", "p
   _G[name] = nil
 end
 
+-- The other functions of `os` reach outside of the sandbox.
+os = { clock = os.clock }
+
 local function copy_without(content, names)
   local copy = {}
   for name, value in next, content do
@@ -241,7 +244,7 @@ end
 local redis_in_functions = copy_without(redis, { "breakpoint", "debug", "replicate_commands" })
 local redis_in_libraries = { register_function = register }
 for name, value in next, redis do
-  if name == "log" or name:find("^LOG_") or name:find("^REDIS_") then
+  if name == "log" or name:find("^LOG_") or name:find("_VERSION") or name == "SERVER_NAME" then
     redis_in_libraries[name] = value
   end
 end
@@ -269,9 +272,12 @@ local globals = _G
 local global_metatable = protect(globals)
 local in_scripts = contents[globals]
 local in_functions = copy_without(in_scripts, { "__redis__err__handler" })
+in_scripts.__server__err__handler = in_scripts.__redis__err__handler
 in_functions.redis = redis_in_functions
 local in_libraries = { redis = redis_in_libraries }
 for _, content in next, { in_scripts, in_functions, in_libraries } do
+  -- Valkey's name for the table `redis`.
+  content.server = content.redis
   setmetatable(content, no_such_global)
 end
 shown[globals] = { __index = no_such_global.__index }

@@ -48,7 +48,7 @@ impl LuaState {
     }
 
     fn build(settings: &Settings) -> mlua::Result<Self> {
-        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         api::install(&lua, settings.version)?;
         modules::install(&lua)?;

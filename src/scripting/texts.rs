@@ -1,11 +1,8 @@
 //! The texts of scripts that were seen, so that EVALSHA finds them by their SHA1.
 
-use std::{
-    num::NonZeroUsize,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use lru::LruCache;
@@ -13,11 +10,17 @@ use lru::LruCache;
 use super::Sha;
 use crate::runtime::lock::lock;
 
-/// Scripts that are remembered. The one that was used least recently makes room for another.
-const SCRIPTS_LIMIT: NonZeroUsize = NonZeroUsize::new(10_000).expect("more than none");
+/// Scripts from EVAL that are remembered. The least recently used one is evicted first.
+const SCRIPTS_LIMIT: usize = 10_000;
 
 /// Bytes of their texts.
 const SCRIPTS_BYTES_LIMIT: usize = 64 << 20;
+
+/// Bytes of the scripts from SCRIPT LOAD. Only another loaded script evicts one of them.
+const LOADED_BYTES_LIMIT: usize = 256 << 20;
+
+/// Approximate bytes that a script takes beside its text.
+const ENTRY_BYTES: usize = 128;
 
 /// The texts that all threads of a node know.
 #[derive(Debug, Default)]
@@ -27,44 +30,75 @@ pub struct Texts {
     cleared: AtomicU64,
 }
 
-#[derive(Debug)]
+/// No script is in both caches.
+#[derive(Debug, Default)]
 struct Known {
-    scripts: LruCache<Sha, std::sync::Arc<[u8]>>,
+    loaded: Cache,
+    evaluated: Cache,
+}
+
+#[derive(Debug)]
+struct Cache {
+    scripts: LruCache<Sha, Arc<[u8]>>,
+    /// Bytes of the texts.
     bytes: usize,
 }
 
-impl Default for Known {
+impl Default for Cache {
     fn default() -> Self {
-        Self { scripts: LruCache::new(SCRIPTS_LIMIT), bytes: 0 }
+        Self { scripts: LruCache::unbounded(), bytes: 0 }
+    }
+}
+
+impl Cache {
+    /// Adds a text, and evicts others while `is_full` holds for the number of scripts and their bytes.
+    fn insert(&mut self, sha: Sha, text: &[u8], is_full: impl Fn(usize, usize) -> bool) {
+        if self.scripts.get(&sha).is_some() {
+            return;
+        }
+        self.bytes += text.len();
+        while is_full(self.scripts.len() + 1, self.bytes)
+            && let Some((_, oldest)) = self.scripts.pop_lru()
+        {
+            self.bytes -= oldest.len();
+        }
+        self.scripts.put(sha, text.into());
     }
 }
 
 impl Texts {
     /// The text with this name.
-    pub fn get(&self, sha: &Sha) -> Option<std::sync::Arc<[u8]>> {
-        lock(&self.known).scripts.get(sha).cloned()
+    pub fn get(&self, sha: &Sha) -> Option<Arc<[u8]>> {
+        let Known { loaded, evaluated } = &mut *lock(&self.known);
+        loaded.scripts.get(sha).or_else(|| evaluated.scripts.get(sha)).cloned()
     }
 
-    /// Remembers a text, and returns its name.
+    /// Remembers a text that was run, and returns its name.
     pub fn put(&self, text: &[u8]) -> Sha {
         let sha = Sha::of(text);
         let mut known = lock(&self.known);
-        if known.scripts.get(&sha).is_none() {
-            known.bytes += text.len();
-            while known.bytes > SCRIPTS_BYTES_LIMIT || known.scripts.len() >= SCRIPTS_LIMIT.get() {
-                let Some((_, oldest)) = known.scripts.pop_lru() else { break };
-                known.bytes -= oldest.len();
-            }
-            known.scripts.put(sha, text.into());
+        if !known.loaded.scripts.contains(&sha) {
+            known
+                .evaluated
+                .insert(sha, text, |count, bytes| count > SCRIPTS_LIMIT || bytes > SCRIPTS_BYTES_LIMIT);
         }
         sha
+    }
+
+    /// Remembers a text from SCRIPT LOAD.
+    pub fn load(&self, text: &[u8]) {
+        let sha = Sha::of(text);
+        let mut known = lock(&self.known);
+        if let Some(text) = known.evaluated.scripts.pop(&sha) {
+            known.evaluated.bytes -= text.len();
+        }
+        known.loaded.insert(sha, text, |count, bytes| count * ENTRY_BYTES + bytes > LOADED_BYTES_LIMIT);
     }
 
     /// Forgets all.
     pub fn clear(&self) {
         let mut known = lock(&self.known);
-        known.scripts.clear();
-        known.bytes = 0;
+        *known = Known::default();
         self.cleared.fetch_add(1, Relaxed);
     }
 
@@ -75,8 +109,8 @@ impl Texts {
 
     /// How many there are, and their bytes.
     pub fn len(&self) -> (usize, usize) {
-        let known = lock(&self.known);
-        (known.scripts.len(), known.bytes)
+        let Known { loaded, evaluated } = &*lock(&self.known);
+        (loaded.scripts.len() + evaluated.scripts.len(), loaded.bytes + evaluated.bytes)
     }
 }
 

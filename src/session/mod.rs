@@ -4,8 +4,10 @@
 //! them in Redis' order (arity, authentication, state), and runs each: at once where this node owns its keys,
 //! else by a hole in its [`Output`] that the router fills later. It knows no socket and no clock.
 
+mod assembly;
 mod output;
 mod queue;
+mod scripts;
 mod short;
 #[cfg(test)]
 mod tests;
@@ -32,7 +34,10 @@ use crate::{
         reply::Mark,
         session::{Later, SessionHandler},
     },
-    routing::{Asker, Completion, ConnKey, Executed, Hole, Place, Request, Router, Seen, WaitFor, is_walk},
+    routing::{
+        Asker, Completion, ConnKey, Executed, Hole, Place, Request, Router, Seen, TraceLevel, WaitFor,
+        is_walk,
+    },
     store::Key,
     telemetry::commandlog::{Kind, kept},
 };
@@ -316,7 +321,9 @@ impl Session {
     /// is answered, so that CLIENT UNBLOCK works as soon as the command is visible.
     fn is_about_to_wait(&self) -> bool {
         self.blocked_on.is_some()
-            && self.last.is_some_and(|last| matches!(last.run, Run::Blocking(_) | Run::Wait))
+            && self.last.is_some_and(|last| {
+                matches!(last.run, Run::Blocking(_) | Run::Wait) || last.name == "waitaof"
+            })
     }
 
     /// Moves invalidations that another client has redirected to this one into its mailbox.
@@ -362,7 +369,8 @@ impl Session {
     /// A reply from elsewhere is there.
     pub fn complete(&mut self, completion: Completion, router: &mut Router) {
         let Completion { hole, reply, written, asked, slow, .. } = completion;
-        let reply = self.whole_reply(hole, reply, router);
+        self.writes.note(&written);
+        let Some(reply) = self.whole_reply(hole, reply, router) else { return };
         let (bytes, error) = (reply.len() as u64, is_error(&reply).then(|| reply.clone()));
         if let Some(command) = self.output.fill(hole, reply)
             && let Some(error) = error
@@ -376,7 +384,6 @@ impl Session {
             self.client.shared.set_blocked(false);
             self.tell_last();
         }
-        self.writes.note(&written);
         if let Some(asked) = asked {
             self.note(Kind::LargeReply, bytes, asked, router);
         }
@@ -475,7 +482,7 @@ impl Session {
             || router.settings.stands_out(Kind::LargeReply, reply)
         {
             self.look_closer(command, seen.args, nanos, request, reply, router);
-            if router.watched && !is_refusal(self.output.since(mark)) {
+            if router.watched && !is_refusal(self.output.since(mark)) && !self.is_shown_later() {
                 self.show(command, seen.args, router);
             }
         }
@@ -641,6 +648,7 @@ impl Session {
             replica: false,
             waits: false,
             waited: false,
+            trace: TraceLevel::Off,
         }
     }
 
@@ -673,7 +681,9 @@ impl Session {
                 return false;
             }
         };
-        if place == Place::Here {
+        let interest = matches!(command.run, Run::Script(_)).then(|| self.interest(router));
+        let interest = interest.filter(|interest| interest.level != TraceLevel::Off);
+        if place == Place::Here && interest.is_none() {
             let out = self.output.tail();
             match router.execute(&request, &keys, None, out) {
                 Executed::Done(written) => {
@@ -685,6 +695,10 @@ impl Session {
             }
         }
         let hole = self.output.leave_hole(discard, command, seen.len);
+        if let Some(interest) = interest {
+            request.trace = interest.level;
+            self.await_trace(hole, interest);
+        }
         // A command that finds further keys may go to any shard, and one for all shards goes to each. No later command
         // may overtake these.
         let finds_keys = match command.run {
@@ -705,8 +719,11 @@ impl Session {
         let Some(mode) = &self.client.tracking else { return };
         router.writer = mode.no_loop.then_some(self.client.shared.id);
         if mode.remembers(self.client.caching) {
-            let reads = |request: &&Request<'_>| {
-                request.command.flags.has(Flags::READONLY) || matches!(request.command.run, Run::Script(_))
+            // The reads of a script arrive with its reply. During an upgrade, its declared keys stand for them.
+            let has_traces = router.topology().uses_capacity();
+            let reads = |request: &&Request<'_>| match request.command.run {
+                Run::Script(_) => !has_traces,
+                _ => request.command.flags.has(Flags::READONLY),
             };
             let keys = requests.iter().filter(reads).flat_map(|request| request.command.names(request.args));
             router.note_reads(self.client.shared.id, keys);

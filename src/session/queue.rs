@@ -7,11 +7,11 @@ use crate::{
     store::allocated,
 };
 
-/// Commands that one transaction may have.
-const QUEUED_LIMIT: usize = 100_000;
+/// Bytes that the commands of one transaction may take, with [`WORD_BYTES`] for each argument.
+const QUEUED_BYTES_LIMIT: usize = 256 << 20;
 
-/// Bytes of arguments that one transaction may have.
-pub(super) const QUEUED_BYTES_LIMIT: usize = 256 << 20;
+/// What an argument counts beside its bytes. It keeps the words of a request below what nodes accept from each other.
+const WORD_BYTES: usize = 12;
 
 /// Arguments of more bytes than this lie by themselves.
 const LONG_ARGS: usize = 16 << 10;
@@ -27,9 +27,9 @@ pub(super) struct Queue {
     commands: Vec<Queued>,
     /// The arguments of the commands, one after the other.
     args: OwnedArgs,
-    /// Bytes of the arguments that lie by themselves.
-    long: usize,
-    /// The memory that the allocator takes for them.
+    /// What the commands count against [`QUEUED_BYTES_LIMIT`].
+    bytes: usize,
+    /// The memory that the allocator takes for the arguments that lie by themselves.
     long_allocated: usize,
     /// A command was refused, so EXEC will run none.
     is_broken: bool,
@@ -50,7 +50,7 @@ impl Queue {
     pub(super) fn new(db: u8) -> Self {
         let (commands, args, bytes) = ROOM;
         let (commands, args) = (Vec::with_capacity(commands), OwnedArgs::with_capacity(args, bytes));
-        Self { commands, args, long: 0, long_allocated: 0, is_broken: false, db }
+        Self { commands, args, bytes: 0, long_allocated: 0, is_broken: false, db }
     }
 
     pub(super) fn is_broken(&self) -> bool {
@@ -65,13 +65,11 @@ impl Queue {
     /// Adds a command, if there is room for it.
     pub(super) fn push(&mut self, command: &'static Command, args: Args<'_>) -> Result<(), CommandError> {
         let bytes = args.iter().map(<[u8]>::len).sum::<usize>();
-        let long = (bytes > LONG_ARGS).then(|| Box::new(OwnedArgs::from(args)));
-        self.long += long.as_ref().map_or(0, |long| long.capacity());
-        if self.commands.len() >= QUEUED_LIMIT
-            || self.args.capacity() + self.long + bytes > QUEUED_BYTES_LIMIT
-        {
+        self.bytes += size_of::<Queued>() + args.len() * WORD_BYTES + bytes;
+        if self.bytes > QUEUED_BYTES_LIMIT {
             return Err(TOO_LONG);
         }
+        let long = (bytes > LONG_ARGS).then(|| Box::new(OwnedArgs::from(args)));
         self.long_allocated += long.as_ref().map_or(0, |long| allocated(long.capacity()));
         let first = self.args.as_args().len();
         if long.is_none() {

@@ -10,13 +10,15 @@ use ringfort_protocol::{Args, OwnedArgs, elements};
 
 use super::{
     Session,
-    queue::{QUEUED_BYTES_LIMIT, Queue},
+    assembly::{Assembly, Progress},
+    queue::Queue,
+    scripts::Interest,
 };
 use crate::{
     clients::{PortKind, buffers::Usage},
     commands::{
         Command, CommandError, Flags, Reply, Run, Spread, access,
-        error::is_error,
+        error::{is_error, is_refusal},
         full_name,
         session::Later,
         transactions::{
@@ -24,16 +26,16 @@ use crate::{
             request::{Call, Condition, Holds, Mark, request},
         },
     },
-    routing::{Asker, Executed, Hole, Place, Router, Seen},
+    routing::{Asker, Executed, Hole, Place, Router, Seen, Trace},
 };
 
-/// Keys that one connection may watch.
-const WATCHED_LIMIT: usize = 100_000;
+/// Bytes that the watched keys of one connection may take.
+const WATCHED_BYTES_LIMIT: usize = 256 << 20;
 
 /// Approximate bytes that a watched key takes beside its name.
 const WATCH_BYTES: usize = 96;
 
-const NOT_HERE: CommandError = CommandError::other("ERR Command not allowed inside a transaction");
+pub(super) const NOT_HERE: CommandError = CommandError::other("ERR Command not allowed inside a transaction");
 
 /// What a connection has of transactions; none as a rule.
 #[derive(Debug, Default)]
@@ -49,6 +51,8 @@ struct State {
     watched_bytes: usize,
     /// What to do with the reply that the connection waits for.
     awaited: Option<Awaited>,
+    /// The EXEC that the connection waits for, which MONITOR shows after the commands of the transaction.
+    unshown: Option<(&'static Command, OwnedArgs)>,
 }
 
 /// What a reply from a node's data is for.
@@ -57,7 +61,11 @@ enum Awaited {
     /// Marks of these keys in this database.
     Marks(Vec<Vec<u8>>, u8),
     /// The replies of those commands of a transaction that are on data.
-    Replies(Queue),
+    Replies(Queue, Interest),
+    /// The reply of a queued command that needed the event loop.
+    Queued(Box<Assembly>),
+    /// The reply of a script with its trace.
+    Script(Interest),
 }
 
 impl Transactions {
@@ -70,7 +78,8 @@ impl Transactions {
     pub(super) fn measure(&self, usage: &mut Usage) {
         let Some(state) = &self.0 else { return };
         let running = match &state.awaited {
-            Some(Awaited::Replies(queue)) => Some(queue),
+            Some(Awaited::Replies(queue, _)) => Some(queue),
+            Some(Awaited::Queued(assembly)) => Some(&assembly.queue),
             _ => None,
         };
         let queues: usize = state.queue.iter().chain(running).map(Queue::allocated).sum();
@@ -135,7 +144,7 @@ impl Session {
     ) -> Result<(), CommandError> {
         let is_cluster_scan = command.spread == Spread::Cursor && !command.keys.is_empty();
         if command.flags.has(Flags::NO_MULTI)
-            || matches!(command.run, Run::Control | Run::Wait)
+            || matches!(command.run, Run::Control)
             || matches!(full_name(command), "monitor" | "client|reply")
             || is_cluster_scan
         {
@@ -194,7 +203,13 @@ impl Session {
             }
             Step::Watch if is_open => Err(CommandError::other("ERR WATCH inside MULTI is not allowed")),
             Step::Watch => return self.watch(command, args, discard, router),
-            Step::Exec if is_open => return self.exec(command, discard, router),
+            Step::Exec if is_open => {
+                let is_elsewhere = self.exec(command, discard, router);
+                if router.watched && self.blocked_on.is_some() {
+                    self.transactions.0.get_or_insert_default().unshown = Some((command, args.into()));
+                }
+                return is_elsewhere;
+            }
             Step::Exec => Err(CommandError::other("ERR EXEC without MULTI")),
         };
         match done {
@@ -214,7 +229,7 @@ impl Session {
         let names: Vec<Vec<u8>> = args.iter().skip(1).map(<[u8]>::to_vec).collect();
         let state = self.transactions.0.get_or_insert_default();
         let bytes = state.watched_bytes + names.iter().map(Vec::len).sum::<usize>();
-        if state.watched.len() + names.len() > WATCHED_LIMIT || bytes > QUEUED_BYTES_LIMIT {
+        if bytes + (state.watched.len() + names.len()) * WATCH_BYTES > WATCHED_BYTES_LIMIT {
             self.output.tail().error(&CommandError::other("ERR too many keys are watched"));
             return false;
         }
@@ -245,10 +260,11 @@ impl Session {
             let requests: Vec<_> = queue.calls().map(|call| self.request(call.command, call.args)).collect();
             self.note_reads(&requests, router);
         }
+        let has_scripts = queue.calls().any(|call| matches!(call.command.run, Run::Script(_)));
+        let interest = if has_scripts { self.interest(router) } else { Interest::default() };
         let calls = || queue.calls().filter(Call::is_of_data);
         if calls().next().is_none() && conditions.is_empty() {
-            let reply = self.whole(Awaited::Replies(queue), b"*0\r\n".to_vec(), router);
-            self.output.tail().extend(reply);
+            self.answer(command, Awaited::Replies(queue, interest), b"*0\r\n".to_vec(), discard, router);
             return false;
         }
         let none = OwnedArgs::default();
@@ -256,18 +272,18 @@ impl Session {
         let is_all = queue.calls().all(|call| call.is_of_data());
         let mut apart = Reply::new(view.resp);
         let out = if is_all { self.output.tail() } else { &mut apart };
+        let mark = out.mark();
         if let Some(written) = router.exec_here(self.key, &view, &conditions, calls(), out) {
             self.writes.note(&written);
-            if is_all {
-                self.show_queued(&queue, router);
-            } else {
-                let reply = self.whole(Awaited::Replies(queue), apart.into_bytes(), router);
-                self.output.tail().extend(reply);
+            if !is_all {
+                self.answer(command, Awaited::Replies(queue, interest), apart.into_bytes(), discard, router);
+            } else if has_run(self.output.since(mark)) {
+                self.show_transaction(queue.calls(), &Trace::default(), router);
             }
             return false;
         }
         let args = request(&conditions, calls());
-        self.ask(command, &REQUEST, &args, Awaited::Replies(queue), discard, router)
+        self.ask(command, &REQUEST, &args, Awaited::Replies(queue, interest), discard, router)
     }
 
     /// Has a request run where its keys are, and makes the reply of `command` of what comes of it. Returns whether that
@@ -281,11 +297,12 @@ impl Session {
         discard: bool,
         router: &mut Router,
     ) -> bool {
-        let request = self.request(asks, args.as_args());
+        let mut request = self.request(asks, args.as_args());
         let keys = router.keys(asks, request.args);
         let watched = match &awaited {
-            Awaited::Marks(..) => 0,
-            Awaited::Replies(queue) => {
+            Awaited::Marks(..) | Awaited::Queued(_) | Awaited::Script(_) => 0,
+            Awaited::Replies(queue, interest) => {
+                request.trace = interest.level;
                 let used = queue.calls().filter(Call::is_of_data);
                 keys.len() - used.map(|call| call.command.names(call.args).count()).sum::<usize>()
             }
@@ -303,8 +320,7 @@ impl Session {
             match router.execute(&request, &keys, None, &mut reply) {
                 Executed::Done(written) => {
                     self.writes.note(&written);
-                    let reply = self.whole(awaited, reply.into_bytes(), router);
-                    self.output.tail().extend(reply);
+                    self.answer(command, awaited, reply.into_bytes(), discard, router);
                     return false;
                 }
                 Executed::NotServing | Executed::Waits => place = Place::Wait,
@@ -317,31 +333,90 @@ impl Session {
         matches!(place, Place::Peer(_))
     }
 
-    /// The reply to the client, where a reply from the nodes' data is a part of it.
-    pub(super) fn whole_reply(&mut self, hole: Hole, reply: Vec<u8>, router: &mut Router) -> Vec<u8> {
-        let state = self.transactions.0.as_mut();
-        let awaited = state.and_then(|state| state.awaited.take_if(|_| self.blocked_on == Some(hole)));
-        match awaited {
-            Some(awaited) => self.whole(awaited, reply, router),
-            None => reply,
+    /// Makes the reply of `command` from a reply that this node has produced at once.
+    fn answer(
+        &mut self,
+        command: &'static Command,
+        awaited: Awaited,
+        mut reply: Vec<u8>,
+        discard: bool,
+        router: &mut Router,
+    ) {
+        let trace = Trace::detach(&mut reply);
+        match self.whole(awaited, reply, &trace, router) {
+            Progress::Done(reply) => self.output.tail().extend(reply),
+            Progress::Suspended(assembly, later) => {
+                let hole = self.output.leave_hole(discard, command, 0);
+                self.blocked_on = Some(hole);
+                self.suspend(hole, assembly, later, router);
+            }
         }
     }
 
-    fn whole(&mut self, awaited: Awaited, reply: Vec<u8>, router: &mut Router) -> Vec<u8> {
-        if is_error(&reply) {
-            return reply;
+    fn suspend(&mut self, hole: Hole, assembly: Box<Assembly>, later: Later, router: &mut Router) {
+        self.transactions.0.get_or_insert_default().awaited = Some(Awaited::Queued(assembly));
+        router.for_later.push((Asker::Client { conn: self.key, hole }, later));
+    }
+
+    /// Makes the connection wait for the reply of a script that has a trace.
+    pub(super) fn await_trace(&mut self, hole: Hole, interest: Interest) {
+        self.blocked_on = Some(hole);
+        self.transactions.0.get_or_insert_default().awaited = Some(Awaited::Script(interest));
+    }
+
+    /// Whether the last command is an EXEC that MONITOR shows later.
+    pub(super) fn is_shown_later(&self) -> bool {
+        self.transactions.0.as_ref().is_some_and(|state| state.unshown.is_some())
+    }
+
+    /// Makes the client's reply from a reply that has arrived for `hole`. `None` if another one must arrive first.
+    pub(super) fn whole_reply(
+        &mut self,
+        hole: Hole,
+        mut reply: Vec<u8>,
+        router: &mut Router,
+    ) -> Option<Vec<u8>> {
+        let trace = Trace::detach(&mut reply);
+        let state = self.transactions.0.as_mut();
+        let awaited = state.and_then(|state| state.awaited.take_if(|_| self.blocked_on == Some(hole)));
+        let Some(awaited) = awaited else { return Some(reply) };
+        match self.whole(awaited, reply, &trace, router) {
+            Progress::Done(reply) => {
+                let unshown = self.transactions.0.as_mut().and_then(|state| state.unshown.take());
+                if let Some((command, args)) = unshown.filter(|_| !is_refusal(&reply)) {
+                    self.show(command, args.as_args(), router);
+                }
+                Some(reply)
+            }
+            Progress::Suspended(assembly, later) => {
+                self.suspend(hole, assembly, later, router);
+                None
+            }
         }
+    }
+
+    fn whole(&mut self, awaited: Awaited, reply: Vec<u8>, trace: &Trace, router: &mut Router) -> Progress {
         match awaited {
-            Awaited::Marks(names, db) => {
+            Awaited::Marks(names, db) if !is_error(&reply) => {
                 self.note_marks(names, db, &reply);
-                b"+OK\r\n".to_vec()
+                return Progress::Done(b"+OK\r\n".to_vec());
             }
-            Awaited::Replies(queue) if queue.calls().all(|call| call.is_of_data()) => {
-                self.show_queued(&queue, router);
-                reply
+            Awaited::Replies(queue, interest) if has_run(&reply) => {
+                self.show_transaction(queue.calls(), trace, router);
+                self.track_reads(trace, interest, router);
+                if !queue.calls().all(|call| call.is_of_data()) {
+                    let replies = elements(&reply).into_iter().flatten().map(<[u8]>::to_vec).collect();
+                    return self.assemble(queue, replies, router);
+                }
             }
-            Awaited::Replies(queue) => self.put_together(&queue, &reply, router).into_bytes(),
+            Awaited::Queued(assembly) => return self.resume_assembly(*assembly, reply, router),
+            Awaited::Script(interest) => {
+                self.show_script(trace, interest, router);
+                self.track_reads(trace, interest, router);
+            }
+            Awaited::Marks(..) | Awaited::Replies(..) => {}
         }
+        Progress::Done(reply)
     }
 
     fn note_marks(&mut self, names: Vec<Vec<u8>>, db: u8, reply: &[u8]) {
@@ -357,62 +432,9 @@ impl Session {
             }
         }
     }
+}
 
-    /// Shows those who watch what was run.
-    fn show_queued(&mut self, queue: &Queue, router: &mut Router) {
-        if !router.watched {
-            return;
-        }
-        for call in queue.calls() {
-            let db = std::mem::replace(&mut self.client.db, call.db);
-            self.show(call.command, call.args, router);
-            self.client.db = db;
-        }
-    }
-
-    /// The reply to EXEC where some commands are about the connection, which are run now. `replies` are those of the
-    /// others, or null if a watched key has changed.
-    fn put_together(&mut self, queue: &Queue, replies: &[u8], router: &mut Router) -> Reply {
-        let mut out = Reply::new(self.output.ready().resp);
-        let Some(mut replies) = elements(replies) else {
-            out.null_array();
-            return out;
-        };
-        self.show_queued(queue, router);
-        out.array(queue.len());
-        for call in queue.calls() {
-            if call.is_of_data() {
-                out.bytes.extend_from_slice(replies.next().unwrap_or(b"$-1\r\n"));
-            } else {
-                self.run_queued(&call, &mut out, router);
-            }
-        }
-        router.reload();
-        self.speak();
-        out
-    }
-
-    fn run_queued(&mut self, call: &Call<'_>, out: &mut Reply, router: &mut Router) {
-        let Run::Session(handler) = call.command.run else { return out.ok() };
-        // Work of the event loop would come too late for this reply.
-        match router.run_session(call.command, handler, call.args, &mut self.client, out) {
-            None => {}
-            // The others hear it soon.
-            Some(Later::Confirm { reply, .. }) => out.extend(reply),
-            Some(Later::Info(info)) => out.text(info.of_this_node()),
-            Some(Later::Clients(query)) => router.query_clients_in_transaction(query, out),
-            // This reply cannot wait for the time that a wrong password costs, so the connection ends with it.
-            Some(Later::Fail(_, error)) => {
-                out.error(&error);
-                self.client.closing = true;
-            }
-            // The limit is in force. The control thread saves it after this reply.
-            Some(Later::Configure(plan)) if plan.only_saves_limit() => {
-                router.node.config.limit_changed.notify_one();
-                out.ok();
-            }
-            Some(_) => out.error(&NOT_HERE),
-        }
-        router.tally.call(call.command.number, 0);
-    }
+/// Whether the reply to a transaction has the replies of its commands. It is null if a watched key has changed.
+fn has_run(reply: &[u8]) -> bool {
+    reply.starts_with(b"*") && !reply.starts_with(b"*-1")
 }

@@ -160,7 +160,7 @@ impl<'a> Db<'a> {
         let exists = self.edit(key).value().is_some();
         let (db, index) = (self.number, self.locked.index(key.slot));
         let core = &mut self.locked.shards[index].core;
-        (core.epoch, core.watch(db, key, exists))
+        (core.epoch, core.watch(db, key, exists, self.now))
     }
 
     /// What WATCH has left at a key.

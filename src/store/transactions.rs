@@ -23,7 +23,7 @@ pub const TRANSACTIONS_LIMIT: usize = 100_000;
 const REFUSALS_LIMIT: usize = 128;
 
 /// Bytes of replies of one transaction that are kept in case its coordinator asks again.
-const REPLIES_LIMIT: usize = 1 << 20;
+const REPLIES_LIMIT: usize = 64 << 20;
 
 /// An event loop of a node, in one of the node's lives: who carries a transaction through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

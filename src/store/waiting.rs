@@ -8,7 +8,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    num::NonZeroUsize,
     ops::Bound,
 };
 
@@ -33,9 +32,17 @@ impl WaiterId {
     pub const FIRST: Self = Self { since: i64::MIN, number: 0 };
 }
 
-/// Marks that WATCH may leave in one shard. The one that was asked for least recently makes room for another, which counts
-/// as a change of its key.
-const MARKS_LIMIT: NonZeroUsize = NonZeroUsize::new(1_024).expect("more than none");
+/// Marks that WATCH may leave in one shard. The least recently requested one is evicted first, which counts as a change of
+/// its key.
+const MARKS_LIMIT: usize = 1 << 18;
+
+/// A shard does not learn when a client stops watching. Above this many marks, it drops those that nobody has requested
+/// for [`MARK_LIFE_MS`].
+const MARKS_KEPT: usize = 1_024;
+const MARK_LIFE_MS: u64 = 60_000;
+
+/// Old marks that one WATCH drops. More than one, so that the table shrinks after a burst.
+const MARKS_DROPPED: usize = 16;
 
 /// The waiting requests of one shard, and the marks of WATCH.
 #[derive(Debug)]
@@ -54,6 +61,8 @@ pub struct Mark {
     number: u64,
     /// Whether the key existed.
     exists: bool,
+    /// When it was last requested, in Unix milliseconds.
+    requested: u64,
 }
 
 impl Default for Waiting {
@@ -149,16 +158,21 @@ impl Core {
     }
 
     /// Marks a key for WATCH, and returns the number of the mark. The first change of the key removes it.
-    pub fn watch(&mut self, db: u8, key: Key<'_>, exists: bool) -> u64 {
+    pub fn watch(&mut self, db: u8, key: Key<'_>, exists: bool, now: u64) -> u64 {
         let marks = &mut self.waiting.get_or_insert_default().marks;
-        if let Some(mark) = marks.get(&(db, key.hash)) {
+        if let Some(mark) = marks.get_mut(&(db, key.hash)) {
+            mark.requested = now;
             return mark.number;
         }
-        if marks.len() >= MARKS_LIMIT.get() {
+        for _ in 0..MARKS_DROPPED {
+            let is_old = marks.peek_lru().is_some_and(|(_, mark)| mark.requested + MARK_LIFE_MS < now);
+            if marks.len() < if is_old { MARKS_KEPT } else { MARKS_LIMIT } {
+                break;
+            }
             marks.pop_lru();
         }
         self.last_mark += 1;
-        marks.put((db, key.hash), Mark { number: self.last_mark, exists });
+        marks.put((db, key.hash), Mark { number: self.last_mark, exists, requested: now });
         self.last_mark
     }
 
@@ -308,15 +322,15 @@ mod tests {
     #[test]
     fn a_mark_stays_until_its_key_changes() {
         let mut core = Shard::new(ShardId(0), 16384).core;
-        let mark = core.watch(0, K, true);
-        assert_eq!(core.watch(0, K, true), mark);
+        let mark = core.watch(0, K, true, 0);
+        assert_eq!(core.watch(0, K, true, 0), mark);
         core.note_change(1, K);
         core.note_change_of_all(1, true);
         assert!(core.is_unchanged(0, K, mark) && !core.is_unchanged(1, K, mark));
         core.note_change(0, K);
         assert!(!core.is_unchanged(0, K, mark));
-        assert_ne!(core.watch(0, K, false), mark);
-        let absent = core.watch(0, K, false);
+        assert_ne!(core.watch(0, K, false, 0), mark);
+        let absent = core.watch(0, K, false, 0);
         core.note_change_of_all(0, false);
         assert!(core.is_unchanged(0, K, absent), "a flush changes only keys that exist");
         core.note_change_of_all(0, true);
@@ -326,12 +340,16 @@ mod tests {
     #[test]
     fn marks_that_nobody_needs_any_more_make_room() {
         let mut core = Shard::new(ShardId(0), 16384).core;
-        let first = core.watch(0, K, true);
-        for hash in 100..100 + MARKS_LIMIT.get() as u32 {
-            core.watch(0, Key { hash, ..K }, true);
+        let first = core.watch(0, K, true, 0);
+        for hash in 100..100 + 2 * MARKS_KEPT as u32 {
+            core.watch(0, Key { hash, ..K }, true, 0);
+        }
+        assert!(core.is_unchanged(0, K, first), "recent marks stay");
+        for hash in 10_000..10_000 + MARKS_KEPT as u32 {
+            core.watch(0, Key { hash, ..K }, true, MARK_LIFE_MS + 1);
         }
         assert!(!core.is_unchanged(0, K, first));
-        assert_eq!(core.waiting.unwrap().marks.len(), MARKS_LIMIT.get());
+        assert_eq!(core.waiting.unwrap().marks.len(), MARKS_KEPT);
     }
 
     #[test]

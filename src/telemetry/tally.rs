@@ -54,6 +54,11 @@ impl Tally {
         }
     }
 
+    /// Adds the time that a worker has spent on a call that an event loop counts.
+    pub fn add_time(&self, command: u16, nanos: u64) {
+        self.0.get(usize::from(command)).inspect(|count| count.nanos.add(nanos));
+    }
+
     /// Counts that a call has failed. The call itself must have been counted.
     pub fn fail(&self, command: u16) {
         self.0.get(usize::from(command)).inspect(|count| count.failed.add(1));

@@ -40,7 +40,12 @@ pub(in super::super) struct Options {
     keep_buffer: bool,
     pub(super) encode_invalid: Invalid,
     pub(super) decode_invalid: bool,
+    /// Give decoded arrays a metatable with [`ARRAY_MARK`], so that an empty one is encoded as `[]` again.
+    pub(super) marks_arrays: bool,
 }
+
+/// The field of a metatable that makes `encode` write its table as an array.
+pub(super) const ARRAY_MARK: &str = "__is_cjson_array";
 
 impl Default for Options {
     fn default() -> Self {
@@ -54,6 +59,7 @@ impl Default for Options {
             keep_buffer: true,
             encode_invalid: Invalid::Off,
             decode_invalid: true,
+            marks_arrays: false,
         }
     }
 }
@@ -116,7 +122,10 @@ pub(super) fn table(lua: &Lua, source: Source) -> mlua::Result<Table> {
 type Change = fn(&Arguments<'_>, &mut Options) -> mlua::Result<MultiValue>;
 
 /// The functions that change settings, with the number of arguments that they take.
-const SETTINGS: [(&str, usize, Change); 7] = [
+const SETTINGS: [(&str, usize, Change); 8] = [
+    ("decode_array_with_array_mt", 1, |args, options| {
+        switch(args, &mut options.marks_arrays)?.into_lua_multi(args.lua)
+    }),
     ("encode_sparse_array", 3, |args, options| {
         let convert = switch(args, &mut options.sparse_convert)?;
         let ratio = integer(args, 2, &mut options.sparse_ratio, 0, i32::MAX)?;

@@ -6,7 +6,7 @@ use ringfort_protocol::number::parse_f64;
 
 use super::{
     super::{arguments::Arguments, running::Unlimited},
-    json::Options,
+    json::{ARRAY_MARK, Options},
 };
 
 /// Levels of nesting that can be read, whatever the settings allow: deeper ones would take the stack of the thread.
@@ -152,6 +152,9 @@ impl Decoder<'_> {
 
     fn array(&mut self) -> mlua::Result<Table> {
         let table = self.args.lua.create_table()?;
+        if self.options.marks_arrays {
+            table.set_metatable(Some(self.args.lua.create_table_from([(ARRAY_MARK, true)])?))?;
+        }
         let mut token = self.token();
         if token == Token::ArrayEnd {
             return Ok(table);

@@ -7,7 +7,7 @@ use super::{
         arguments::{Arguments, type_name},
         running::{self, Pace, Unlimited},
     },
-    json::{Invalid, Options},
+    json::{ARRAY_MARK, Invalid, Options},
     printf::general,
 };
 
@@ -95,6 +95,11 @@ impl Encoder<'_> {
 
     /// The greatest index of a table that is written as an array.
     fn array_len(&self, table: &Table) -> mlua::Result<Option<i64>> {
+        if let Some(metatable) = table.metatable()
+            && metatable.raw_get::<bool>(ARRAY_MARK)?
+        {
+            return Ok(Some(table.raw_len() as i64));
+        }
         let (mut count, mut greatest) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
             match pair?.0 {

@@ -1,4 +1,4 @@
-//! Scripts with the replies that redis-server 7.0 gave to them.
+//! Scripts with the replies that redis-server 7.0 gave to them, and with the globals that later versions and Valkey add.
 //!
 //! A case is a script with the keys `k1` and `k2` and the arguments `a1` and `2`, and what came of it:
 //!

@@ -46,9 +46,7 @@ fn only_text_is_compiled() {
 
 #[test]
 fn functions_that_reach_out_are_missing() {
-    for name in
-        ["os", "io", "package", "require", "debug", "print", "getfenv", "setfenv", "newproxy", "dofile"]
-    {
+    for name in ["io", "package", "require", "debug", "print", "getfenv", "setfenv", "newproxy", "dofile"] {
         assert_eq!(reply(&format!("return rawget(_G, '{name}')")), r"$-1\r\n", "{name}");
     }
 }
