@@ -7,11 +7,14 @@ use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 
 use super::{
     client::{Client, Login},
-    events,
+    events, loss,
     tls::TlsArgs,
     usage,
 };
-use crate::control::status::{NodeStatus, Status};
+use crate::{
+    control::status::{NodeStatus, Status},
+    log::escape,
+};
 
 /// How often the cluster is asked how far it is.
 const POLL: Duration = Duration::from_millis(200);
@@ -59,13 +62,17 @@ enum Action {
     },
     /// Forgets a node that is drained or dead
     Remove {
-        /// Its id, the first digits of it, or HOST:PORT
+        /// Its id, the first digits of it, or HOST:PORT. If a new node has taken that address, the dead one is meant
         target: String,
     },
     /// Brings the shards to where they belong, and waits for it
     Rebalance,
     /// Has the last node that is left go on alone, when most of the others are gone for good
-    Recover,
+    Recover {
+        /// Only shows how much data is gone, and changes nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 pub(super) fn run(args: &Args) -> Result<(), String> {
@@ -99,7 +106,21 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
             wait(&mut client, args.json, "moving", |status| Ok(status.moves_left))?;
             done(&mut client, login, args.json, "Every shard is where it belongs.")
         }
-        Action::Recover => {
+        Action::Recover { dry_run: true } => {
+            let loss = loss::ask(&mut client)?.ok_or(loss::UNKNOWN)?;
+            match args.json {
+                true => println!("{}", serde_json::json!(loss)),
+                false => println!("{}", loss::text(&loss)),
+            }
+            Ok(())
+        }
+        Action::Recover { dry_run: false } => {
+            let report =
+                loss::ask(&mut client)?.map_or_else(|| loss::UNKNOWN.into(), |loss| loss::text(&loss));
+            match args.json {
+                true => eprintln!("{report}"),
+                false => println!("{report}"),
+            }
             client.call(&["RINGFORT", "RECOVER"])?;
             let served = |status: &Status| find(status, &status.asked).map_or(0, |node| node.primary_of);
             wait(&mut client, args.json, "recovering", |status| Ok(status.shards - served(status)))?;
@@ -114,8 +135,10 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     }
 }
 
+/// The node with this id or address. Of several at one address, the living one.
 fn find<'a>(status: &'a Status, target: &str) -> Option<&'a NodeStatus> {
-    status.nodes.iter().find(|node| node.id.starts_with(target) || node.address == target)
+    let found = status.nodes.iter().filter(|node| node.id.starts_with(target) || node.address == target);
+    found.min_by_key(|node| node.state == "dead")
 }
 
 /// Fails if the status is old, since the node hears no majority of the council.
@@ -147,7 +170,13 @@ pub(super) fn status(client: &mut Client) -> Result<Status, String> {
 }
 
 fn read(text: &str) -> Result<Status, String> {
-    serde_json::from_str(text).map_err(|error| format!("the node's status cannot be read: {error}"))
+    let mut status: Status =
+        serde_json::from_str(text).map_err(|error| format!("the node's status cannot be read: {error}"))?;
+    // Addresses end up in tables and messages, where a line feed would forge a line.
+    for node in &mut status.nodes {
+        node.address = escape::line(&node.address);
+    }
+    Ok(status)
 }
 
 fn done(client: &mut Client, login: Login<'_>, json: bool, text: &str) -> Result<(), String> {

@@ -12,7 +12,10 @@ use super::{
     client::{Client, Login},
     cluster::status,
 };
-use crate::control::events::{Told, ToldEvent};
+use crate::{
+    control::events::{Told, ToldEvent},
+    log::escape,
+};
 
 /// How often a node is asked for new events.
 const POLL: Duration = Duration::from_millis(300);
@@ -84,16 +87,17 @@ fn find(addresses: &[String], login: Login<'_>) -> Option<Client> {
 fn print(events: &[ToldEvent], json: bool) -> io::Result<()> {
     let mut out = io::stdout().lock();
     for event in events {
-        match json {
-            true => writeln!(out, "{}", serde_json::to_string(event)?)?,
-            false => writeln!(out, "{}  {}", utc(event.time_ms), event.text)?,
-        }
+        let line = match json {
+            true => serde_json::to_string(event)?,
+            false => format!("{}  {}", utc(event.time_ms), event.text),
+        };
+        writeln!(out, "{}", escape::line(&line))?;
     }
     out.flush()
 }
 
 /// A time as in the log: `2026-01-31T23:59:59Z`.
-fn utc(unix_ms: u64) -> String {
+pub(super) fn utc(unix_ms: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1_000) as i64).ok();
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| unix_ms.to_string())
 }

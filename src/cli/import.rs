@@ -19,6 +19,7 @@ use crate::{
         Address, Choice,
         follow::{self, Existing, Options, Progress},
     },
+    log::escape,
     runtime::lock::lock,
 };
 
@@ -168,7 +169,7 @@ impl Line {
                 self.bar.set_style(style("{prefix} [{bar:40}] {pos}/{len} keys, {elapsed}"));
             }
         }
-        self.bar.set_prefix(source);
+        self.bar.set_prefix(escape::line(&source));
         if follows {
             self.bar.set_message(format!("the cluster is {} bytes behind", progress.lag()));
         } else {
@@ -179,6 +180,7 @@ impl Line {
 
     /// Writes a line that stays.
     fn tell(&self, text: &str) {
+        let text = escape::line(text);
         if self.bar.is_hidden() { eprintln!("{text}") } else { self.bar.println(text) }
     }
 }

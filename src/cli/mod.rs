@@ -1,6 +1,9 @@
 //! The command line: `ringfort server`, `ringfort cert`, `ringfort cluster …`, `ringfort doctor`, `ringfort import`,
 //! `ringfort restore` and `ringfort generate`.
 
+#[macro_use]
+mod output;
+
 mod cert;
 mod client;
 mod cluster;
@@ -8,6 +11,7 @@ mod doctor;
 mod events;
 mod generate;
 mod import;
+mod loss;
 mod restore;
 mod server;
 mod tls;

@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::transfer::{self, Target};
-use crate::import::files::{self, Options};
+use crate::{
+    import::files::{self, Options},
+    log::escape,
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -30,7 +33,8 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     let style = ProgressStyle::with_template("{msg} [{bar:40}] {bytes}/{total_bytes}, {elapsed}");
     bar.set_style(style.expect("a constant template").progress_chars("=> "));
     let result = files::restore(&options, |step| {
-        bar.set_message(format!("{} {}", if step.checks { "checking" } else { "restoring" }, step.file));
+        let file = escape::line(&step.file);
+        bar.set_message(format!("{} {file}", if step.checks { "checking" } else { "restoring" }));
         bar.set_length(step.len);
         bar.set_position(step.read);
     });

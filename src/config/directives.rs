@@ -404,6 +404,18 @@ pub static DIRECTIVES: &[Directive] = &[
         "cluster-announce-ip",
         "cluster-announce-hostname",
     ]),
+    number!("cluster-announce-port", integer, announce_port, 0..=65_535).at(When::Start).of_node(),
+    number!("cluster-announce-cluster-port", integer, announce_cluster_port, 0..=65_535)
+        .at(When::Start)
+        .of_node(),
+    number!("cluster-announce-tls-port", integer, announce_tls_port, 0..=65_535).at(When::Start).of_node(),
+    number!("cluster-announce-tls-cluster-port", integer, announce_tls_cluster_port, 0..=65_535)
+        .at(When::Start)
+        .of_node(),
+    number!("cluster-announce-bus-port", integer, announce_bus_port, 0..=65_535).at(When::Start).of_node(),
+    number!("cluster-announce-sentinel-port", integer, announce_sentinel_port, 0..=65_535)
+        .at(When::Start)
+        .of_node(),
     text!("cluster-secret", cluster_secret).at(When::Secret),
     text!("cluster-secret-old", cluster_secret_old).at(When::Secret),
     text!("join", join),

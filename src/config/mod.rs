@@ -197,6 +197,18 @@ pub struct Settings {
     pub tls: tls::Options,
     /// The host by which others reach the node, at start; empty: the address to listen on.
     pub announce_host: String,
+    /// The client port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_port: u16,
+    /// The cluster port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_cluster_port: u16,
+    /// The TLS port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_tls_port: u16,
+    /// The TLS cluster port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_tls_cluster_port: u16,
+    /// The bus port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_bus_port: u16,
+    /// The Sentinel port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_sentinel_port: u16,
     /// The data directory, at start.
     pub data_dir: String,
     /// Event loops, at start; 0: one for each core but one.
@@ -290,6 +302,12 @@ impl Default for Settings {
             tls_replication: false,
             tls: tls::Options::default(),
             announce_host: String::new(),
+            announce_port: 0,
+            announce_cluster_port: 0,
+            announce_tls_port: 0,
+            announce_tls_cluster_port: 0,
+            announce_bus_port: 0,
+            announce_sentinel_port: 0,
             data_dir: "ringfort-data".into(),
             threads: 0,
             join: String::new(),

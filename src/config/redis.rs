@@ -39,8 +39,7 @@ const FOREGROUND: &str =
     "the node stays in the foreground; systemd or a shell can put it into the background";
 const FOLLOW: &str = "nodes follow no single server: give the addresses of the cluster's nodes by join, and each shard \
     gets its replicas";
-const ANNOUNCE: &str =
-    "nodes are reached by the ports that they listen on: set port, cluster-port and bus-port";
+const ANNOUNCE: &str = "set cluster-announce-port";
 const CIPHERS: &str = "ciphers are not for choice: only those are offered that authenticate, and keep past traffic secret \
     if the key is stolen";
 const KEY_PASS: &str = "keys must not be encrypted: write the key anew by `openssl pkey -in FILE -out NEW`, and let \
@@ -54,9 +53,6 @@ const PROMISES: &[Promise] = &[
         "there is no append-only file: write appendonly no, and have snapshots saved by the setting save",
     ),
     ("bind-source-addr", is_empty, "connections to other nodes leave by the address that the system chooses"),
-    ("cluster-announce-bus-port", is_zero, ANNOUNCE),
-    ("cluster-announce-port", is_zero, ANNOUNCE),
-    ("cluster-announce-tls-port", is_zero, ANNOUNCE),
     ("cluster-enabled", is_yes, "a node is always part of a cluster, be it of one: leave the line out"),
     ("databases", is_sixteen_or_less, "there are 16 databases"),
     ("import-mode", is_no, "there is no mode for imports"),

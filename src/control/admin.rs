@@ -39,6 +39,8 @@ pub enum Admin {
     },
     /// The placement is to be looked at again now.
     Rebalance,
+    /// How much data a recovery would lose: JSON.
+    Loss,
     /// The other nodes are gone for good, and this one is to go on alone.
     Recover,
 }
@@ -62,10 +64,11 @@ impl Admin {
             "undrain" => Ok(Self::Drain { node: text(2)?, draining: false }),
             "remove" => Ok(Self::Remove { node: text(2)? }),
             "rebalance" => Ok(Self::Rebalance),
+            "loss" => Ok(Self::Loss),
             "recover" => Ok(Self::Recover),
             _ => Err(CommandError::other(
-                "ERR RINGFORT takes STATUS, REPORT, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE \
-                 or RECOVER",
+                "ERR RINGFORT takes STATUS, REPORT, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, \
+                 LOSS or RECOVER",
             )),
         }
     }
@@ -88,21 +91,26 @@ impl Control {
                 self.ask(Change::Note { kind: Kind::Note, node: None, text: events::cut(text) }).await
             }
             Admin::Drain { node, draining } => {
-                let node = self.find(&node)?;
-                if draining && !has_heir(&self.council.topology().load(), node) {
-                    return Err(NO_HEIR.into());
+                for node in find(&self.node.topology.load_full(), &node, NodeState::Alive)? {
+                    if draining && !has_heir(&self.council.topology().load(), node) {
+                        return Err(NO_HEIR.into());
+                    }
+                    self.ask(Change::Drain { node, draining }).await?;
                 }
-                self.ask(Change::Drain { node, draining }).await
+                Ok("OK".into())
             }
             Admin::Remove { node } => {
-                let node = self.find(&node)?;
-                self.take_from_council(node).await?;
-                self.ask(Change::Remove(node)).await
+                for node in find(&self.node.topology.load_full(), &node, NodeState::Dead)? {
+                    self.take_from_council(node).await?;
+                    self.ask(Change::Remove(node)).await?;
+                }
+                Ok("OK".into())
             }
             Admin::Rebalance => {
                 self.conduct.notify_one();
                 Ok("OK".into())
             }
+            Admin::Loss => self.loss().await,
             Admin::Recover => self.recover().await,
         }
     }
@@ -136,21 +144,31 @@ impl Control {
             ),
         }
     }
+}
 
-    /// The one node that is meant by an id, the beginning of one, or an address.
-    fn find(&self, text: &str) -> Result<NodeId, String> {
-        let topology = self.node.topology.load();
-        let is = |info: &&ringfort_cluster::NodeInfo| {
-            let address = format!("{}:{}", info.address.host, info.address.client_port);
-            address == text || (!text.is_empty() && info.id.to_string().starts_with(text))
-        };
-        let found: Vec<NodeId> =
-            topology.nodes.values().map(|node| &node.info).filter(is).map(|info| info.id).collect();
-        match found.as_slice() {
-            [one] => Ok(*one),
-            [] => Err(format!("no node is called {text}; `ringfort cluster status` names them")),
-            many => Err(format!("{} nodes begin with {text}; give more digits", many.len())),
-        }
+/// The nodes that are meant by an id, the beginning of one, or an address: one node, or several dead ones at one address.
+///
+/// A new node may have taken the address of a dead one. The address then means the nodes in the `preferred` state.
+fn find(topology: &Topology, text: &str, preferred: NodeState) -> Result<Vec<NodeId>, String> {
+    let is_at =
+        |node: &&Node| format!("{}:{}", node.info.address.host, node.info.address.client_port) == text;
+    let begins = |node: &&Node| !text.is_empty() && node.info.id.to_string().starts_with(text);
+    let mut found: Vec<&Node> = topology.nodes.values().filter(is_at).collect();
+    let by_address = !found.is_empty();
+    if !by_address {
+        found.extend(topology.nodes.values().filter(begins));
+    } else if found.iter().any(|node| node.state == preferred) {
+        found.retain(|node| node.state == preferred);
+    }
+    let ids: Vec<NodeId> = found.iter().map(|node| node.info.id).collect();
+    match ids.len() {
+        0 => Err(format!("no node is called {text}; `ringfort cluster status` names them")),
+        1 => Ok(ids),
+        many if !by_address => Err(format!("{many} nodes begin with {text}; give more digits")),
+        _ if found.iter().all(|node| node.state == NodeState::Dead) => Ok(ids),
+        many => Err(format!(
+            "{many} nodes at {text} count as alive: wait until the one that was replaced is declared dead, or give its id"
+        )),
     }
 }
 

@@ -8,7 +8,10 @@ use std::{
     collections::{BTreeMap, HashMap},
     io,
     net::{SocketAddr, UdpSocket},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -77,6 +80,7 @@ pub struct Beats {
     waker: UdpSocket,
     thread: SocketAddr,
     pulse: Pulse,
+    received: AtomicU64,
     skews: Mutex<BTreeMap<NodeId, i64>>,
     common_format: Mutex<Option<(Version, u8)>>,
     /// What each event loop shows of itself.
@@ -101,6 +105,7 @@ impl Beats {
             waker,
             thread,
             pulse: Pulse::default(),
+            received: AtomicU64::new(0),
             skews: Mutex::default(),
             common_format: Mutex::default(),
             loops,
@@ -116,6 +121,11 @@ impl Beats {
 
     fn take(&self) -> In {
         std::mem::take(&mut lock(&self.inbox))
+    }
+
+    /// How many beats have arrived from other nodes.
+    pub fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
     }
 
     /// By how many milliseconds the clocks of other nodes are ahead of this node's, as far as it hears their beats.
@@ -199,6 +209,7 @@ pub fn run(
             // A single byte wakes this thread; other bytes that are no datagram of this cluster are ignored.
             let _ = agent.receive(reading(clock.boot()), source, bytes);
         });
+        beats.received.store(agent.beats_received(), Ordering::Relaxed);
         if emptied {
             agent.turn_end(began);
         }

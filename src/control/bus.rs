@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    configure, saving, survey,
+    configure, reachability, saving, survey,
     transport::{self, Ask, Told},
 };
 use crate::{
@@ -132,6 +132,10 @@ impl Served {
                     Some(node) => Told::Space(survey::space(node)),
                     None => return,
                 },
+                Ok(Ask::DialBack(member)) => {
+                    let topology = self.council.topology().load_full();
+                    Told::DialBack(reachability::dial_back(&self.bus, &topology, member).await)
+                }
                 Err(error) => {
                     return tracing::warn!(%error, "another node sent a message that cannot be read");
                 }

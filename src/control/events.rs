@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::Control;
 use crate::{
     config::{directives, file::is_secret},
+    log::escape,
     node::Node,
     runtime::tasks,
 };
@@ -72,7 +73,7 @@ pub fn json(node: &Node, after: u64) -> String {
         without_majority_ms: lost.map(|since| node.clock.boot().saturating_sub(since) / 1_000_000),
         events: events.after(after).map(ToldEvent::from).collect(),
     };
-    serde_json::to_string(&told).expect("plain data")
+    escape::line(&serde_json::to_string(&told).expect("plain data"))
 }
 
 /// Logs the events that a topology has and the node's present one has not. Those from before the node's start are left out:

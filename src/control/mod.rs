@@ -13,7 +13,9 @@ mod capacity;
 pub mod conductor;
 pub mod configure;
 pub mod events;
+pub mod loss;
 pub mod majority;
+pub mod reachability;
 mod recover;
 pub mod report;
 mod restoring;
@@ -34,9 +36,9 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, Directives, Member, MemoryLimit, NodeId, NodeInfo, NodeState, Shard, ShardChange, ShardId,
-    Topology, Verdict, Version,
-    council::Council,
+    Change, Directives, Member, MemoryLimit, NodeId, NodeInfo, NodeState, ProposeError, Refused, Shard,
+    ShardChange, ShardId, Topology, Verdict, Version,
+    council::{Council, JoinError},
     directory::Directory,
     lease::{
         elector::RaftView,
@@ -194,6 +196,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("save points", Arc::clone(&control).save_when_due());
     tasks::control("oom errors", Arc::clone(&control).watch_oom_errors());
     tasks::control("majority", Arc::clone(&control).watch_majority());
+    tasks::control("reachability", Arc::clone(&control).watch_reachability());
     control
 }
 
@@ -379,6 +382,9 @@ impl Control {
             }
             match self.council.propose(Change::Admit(info.clone())).await {
                 Ok(_) => return,
+                Err(ProposeError::Refused(Refused::Unfit)) => {
+                    stop_refused(&JoinError::AddressTaken(info.address))
+                }
                 Err(error) => tracing::debug!(%error, "not admitted yet"),
             }
             if self.ask_around(&info).await {
@@ -396,6 +402,7 @@ impl Control {
         let cluster = self.directory.cluster();
         match ringfort_cluster::council::join(&self.calls, &addresses, cluster, info).await {
             Ok(_) => true,
+            Err(error @ JoinError::AddressTaken(_)) => stop_refused(&error),
             Err(error) => {
                 tracing::debug!(%error, "no other node could help");
                 false
@@ -581,6 +588,12 @@ impl Control {
             }
         }
     }
+}
+
+/// Ends the process, because the cluster does not admit this node. It has no lease, so it has nothing to hand over.
+fn stop_refused(error: &JoinError) -> ! {
+    tracing::error!("the node stops: {error}");
+    std::process::exit(1);
 }
 
 /// Whether a node that stays could take a shard over from its primary.

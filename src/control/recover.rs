@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringfort_cluster::NodeInfo;
 
-use super::Control;
+use super::{Control, loss};
 use crate::env::names;
 
 /// How long a council of one may take to give itself a lease.
@@ -20,13 +20,30 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
 impl Control {
+    /// Reports as JSON how much data a recovery on this node would lose.
+    pub(super) async fn loss(&self) -> Result<String, String> {
+        self.check_majority_lost()?;
+        loss::json(&self.node).await
+    }
+
+    fn check_majority_lost(&self) -> Result<(), String> {
+        match self.node.majority.lost_since() {
+            Some(_) => Ok(()),
+            None => Err("most of the council answer this node: there is nothing to recover from".into()),
+        }
+    }
+
     /// Makes this node the whole council. It keeps all that it has, and others can join it.
     pub(super) async fn recover(&self) -> Result<String, String> {
-        if self.node.majority.lost_since().is_none() {
-            return Err("most of the council answer this node: there is nothing to recover from".into());
-        }
+        self.check_majority_lost()?;
         let topology = self.council.topology().load_full();
-        let others = topology.nodes.values().map(|node| &node.info).filter(|info| info.id != self.node.id);
+        // This node may have taken the address of a dead one.
+        let own = &self.info.address;
+        let is_elsewhere = |info: &&NodeInfo| {
+            info.id != self.node.id
+                && (&info.address.host, info.address.bus_port) != (&own.host, own.bus_port)
+        };
+        let others = topology.nodes.values().map(|node| &node.info).filter(is_elsewhere);
         let answers = join_all(others.map(async |info| lives(info).await.then(|| name(info)))).await;
         let living: Vec<String> = answers.into_iter().flatten().collect();
         if !living.is_empty() {

@@ -6,7 +6,7 @@ use ringfort_cluster::{NodeState, Topology, council::Council, placement::place, 
 use serde::{Deserialize, Serialize};
 
 use super::restoring;
-use crate::node::Node;
+use crate::{log::escape, node::Node};
 
 /// How the cluster is.
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ impl Status {
 
 /// The cluster as this node sees it, as JSON.
 pub fn json(node: &Node, council: &Council) -> String {
-    serde_json::to_string(&status(node, council)).expect("plain data")
+    escape::line(&serde_json::to_string(&status(node, council)).expect("plain data"))
 }
 
 fn status(node: &Node, council: &Council) -> Status {

@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use ringfort_cluster::{
-    Address, Epoch, NodeId, ShardId, Version, codec,
+    Address, Epoch, Member, NodeId, ShardId, Version, codec,
     council::{MESSAGE_LIMIT, Transport},
     room::Space,
 };
@@ -23,6 +23,7 @@ use tokio::{
     sync::{Semaphore, oneshot},
 };
 
+use super::reachability::Dialled;
 use crate::{
     bus::{Bus, Purpose},
     replication::roles::LogPosition,
@@ -60,6 +61,8 @@ pub enum Ask {
     Snapshot(Order),
     /// How much memory the node has for copies. Only asked once the cluster uses capacities.
     Space,
+    /// To connect to the announced address of this member, which is the sender. Only asked once an upgrade is complete.
+    DialBack(Member),
 }
 
 /// The answer.
@@ -78,6 +81,8 @@ pub enum Told {
     Snapshot(Report),
     /// The memory of the node.
     Space(Space),
+    /// Whether the sender can be reached.
+    DialBack(Dialled),
 }
 
 /// The way to other nodes.

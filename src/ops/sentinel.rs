@@ -380,12 +380,18 @@ impl Sentinel {
             }
             (b"sentinels", Some(_)) => {
                 let own = topology.nodes.get(&node.id).map_or(0, |own| own.info.address.client_port);
+                let settings = node.config.load();
+                let listening = if settings.port > 0 { settings.port } else { settings.tls_port };
+                let distance = match settings.announce_sentinel_port {
+                    0 => self.port.wrapping_sub(listening),
+                    announced => announced.wrapping_sub(own),
+                };
                 let others: Vec<_> =
                     topology.nodes.values().filter(is_well).filter(|other| other.info.id != node.id).collect();
                 out.array(others.len());
                 for other in others {
                     // All nodes have it as far above the port for clients.
-                    let port = other.info.address.client_port.wrapping_add(self.port.wrapping_sub(own));
+                    let port = other.info.address.client_port.wrapping_add(distance);
                     let fields = [
                         ("name", other.info.id.to_string()),
                         ("ip", other.info.address.host.clone()),

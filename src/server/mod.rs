@@ -5,7 +5,9 @@
 //! wait for the topology, then start event loops and beats. The order of the stop: hand the shards over, run nothing
 //! more and confirm what was run, tell the cluster, answer what clients and peers are owed, leave the council, end.
 
+mod announce;
 mod certificates;
+mod contact;
 mod following;
 mod founding;
 mod joining;
@@ -15,7 +17,7 @@ mod users;
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -170,6 +172,16 @@ pub enum StartError {
          other nodes reach this one, or listen on this machine only with --bind 127.0.0.1"
     )]
     Announce(String),
+    /// A port that follows the announced client port would be above 65535.
+    #[error("the announced port {port} leaves no room for the port {distance} above it; set --{directive}")]
+    AnnouncedPort {
+        /// The announced client port.
+        port: u16,
+        /// How far above it the other port lies by default.
+        distance: u16,
+        /// The directive that announces the other port.
+        directive: &'static str,
+    },
     /// An address to join that is none.
     #[error("'{0}' is no address: --join takes HOST:PORT, or several with commas between")]
     Address(String),
@@ -225,6 +237,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
     if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
         return Err(StartError::Announce(host));
     }
+    let address = announce::address(&options, host)?;
     let identity = Arc::new(Identity::default());
     if options.greets_by_tls() || options.settings.tls_admin || options.settings.tls.peers != Demand::No {
         identity.load(&options.settings.tls)?;
@@ -257,7 +270,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
         tasks::control("sentinel", ops::sentinel::serve(Arc::clone(&ops), listener, of_sentinel.clone()));
     }
     tasks::control("systemd", ops::systemd::report(Arc::clone(&ops)));
-    let info = info(&options, host, &directory);
+    let info = info(&options, address, &directory);
     let secrets = Arc::new(Secrets::new(&options.cluster_secret, &options.settings.cluster_secret_old));
     let bus = Bus::new(info.id, "").with_secrets(Arc::clone(&secrets));
     let bus = Arc::new(bus.with_tls(options.settings.tls.peers, Arc::clone(&identity)));
@@ -294,7 +307,11 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
             Err(error) => return Err(error.into()),
         }
     }
-    let topology = joining::wait_for_topology(&council, info.id).await;
+    let cluster = directory.cluster().ok_or_else(|| Fatal::NoCluster { path: options.data_dir.clone() })?;
+    let topology = tokio::select! {
+        topology = joining::wait_for_topology(&council, info.id) => topology,
+        error = contact::explain_wait(&bus, &calls, cluster, &info) => return Err(error.into()),
+    };
     if !acl::set_passwords(&topology.directives.0) {
         let theirs = joining::check_password(&options, &calls, &joining::others(&topology, info.id)).await?;
         if theirs == Some(false) && !options.settings.requirepass.is_empty() {
@@ -446,7 +463,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
             Ok(())
         })?;
     }
-    let own = client_port(&node, &options);
+    let own = client_port(&options, &bound);
     let (following, leaders) = (Arc::clone(&node), Arc::clone(&council));
     tasks::thread("import", move || following::follow(&following, &leaders, &own))?;
     for index in 0..options.threads.min(LOADERS) {
@@ -489,11 +506,14 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Where this node is its own client.
-fn client_port(node: &Node, options: &Options) -> Own {
-    let topology = node.topology.load();
-    let host = topology.nodes.get(&node.id).map_or("127.0.0.1", |known| &known.info.address.host);
-    Own { host: host.to_owned(), port: options.main_port(), by_tls: options.port == 0 }
+/// Where this node is its own client. Its announced address may work for others only.
+fn client_port(options: &Options, bound: &Addresses) -> Own {
+    let host: IpAddr = match bound.main {
+        IpAddr::V4(address) if address.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(address) if address.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        address => address,
+    };
+    Own { host: host.to_string(), port: options.main_port(), by_tls: options.port == 0 }
 }
 
 /// Asks the node to stop whenever the process gets SIGTERM or SIGINT.
@@ -537,23 +557,11 @@ fn announced(options: &Options, bound: &Addresses) -> String {
     options.announce_host.clone().unwrap_or_else(|| bound.main.to_string())
 }
 
-fn info(options: &Options, host: String, directory: &Directory) -> NodeInfo {
+fn info(options: &Options, address: Address, directory: &Directory) -> NodeInfo {
     NodeInfo {
         id: directory.node(),
         incarnation: directory.incarnation(),
-        address: Address {
-            host,
-            client_port: options.main_port(),
-            cluster_port: if options.cluster_port > 0 {
-                options.cluster_port
-            } else {
-                options.tls_cluster_port
-            },
-            admin_port: options.admin_port,
-            bus_port: options.bus_port,
-            tls_port: options.tls_port,
-            tls_cluster_port: options.tls_cluster_port,
-        },
+        address,
         zone: options.zone.clone(),
         weight: options.weight,
     }

@@ -1,6 +1,7 @@
 """`ringfort doctor`: what it finds in a cluster that runs, and what its exit code says."""
 
 import json
+import signal
 import subprocess
 
 from nodes import CLUSTER_DOOR, PATIENCE, Cluster, Connection
@@ -43,6 +44,37 @@ def test_what_the_doctor_says_is_gone_once_it_is_done():
         cluster.nodes[2].kill()
         cluster.until_dead(cluster.nodes[2], cluster.nodes[0])
         assert f"{cluster.nodes[2].name} is gone" in findings(cluster)
+
+        dead = cluster.seen(cluster.nodes[2], cluster.nodes[0])["id"][:8]
+        cluster.nodes[2].data = cluster.nodes[2].data.with_name("new")
+        cluster.start(cluster.nodes[2])
+        cluster.until("it has joined", lambda: len(cluster.nodes[0].status()["nodes"]) == 4)
+        replaced = f"node {dead} is gone, and another one has taken its address {cluster.nodes[2].name}"
+        assert findings(cluster)[replaced] == [f"ringfort cluster remove {dead}"]
+
+
+def test_a_cluster_that_comes_back_is_not_called_one_node():
+    with Cluster(arguments=["--shards", "16", "--lease-ms", "2000"]) as cluster:
+        first, *others = cluster.nodes
+        with first.connect() as client:
+            assert client.pipeline([("SET", key, key) for key in range(100)]) == ["OK"] * 100
+            assert client("SAVE") == "OK"
+        saved = cluster.seen(first, first)["primary_of"]
+        for node in others:
+            node.signal(signal.SIGTERM)
+            node.wait()
+        with first.connect() as client:
+            client.send(("SHUTDOWN", "NOSAVE", "NOW"))
+            first.wait()
+        cluster.start(first)
+        cluster.until("it is noticed", lambda: first.status()["without_majority_ms"] is not None)
+        told = doctor(cluster).stdout
+        assert "2 of the cluster's 3 nodes are not back yet" in told, told
+        assert "has one node" not in told and "cluster remove" not in told, told
+
+        # After its restart, the node has only its part of the snapshot.
+        loss = cluster.operate(first, "recover", "--dry-run")
+        assert (loss["in_sync"], loss["in_snapshot"], loss["lost"]) == (0, saved, 16 - saved), loss
 
 
 def test_refused_writes_are_found_until_eviction_is_turned_on():

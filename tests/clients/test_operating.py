@@ -98,17 +98,28 @@ def test_the_last_of_three_nodes_goes_on_alone_with_all_that_it_has(cluster):
     assert told.returncode == 1 and all(node.name in told.stderr for node in others), told
     for node in others:
         node.kill()
+    seen = cluster.seen(alone, alone)
+    lost = 256 - seen["primary_of"] - seen["replica_of"]
+    loss = cluster.operate(alone, "recover", "--dry-run")
+    assert (loss["lost"], loss["in_sync"], loss["keys_kept"]) == (lost, 256 - lost, len(held)), loss
+    assert loss["keys_lost"] == len(held) * lost // (256 - lost), loss
+    assert alone.status()["without_majority_ms"] is not None
     told = operate(cluster, alone, "recover")
     assert told.returncode == 0 and "serves every shard" in told.stdout, told
+    assert told.stdout.startswith(f"{lost} of 256 shards are gone "), told
     with alone.connect() as client:
         assert client.pipeline([("GET", key) for key in held]) == [key.split(":")[1].encode() for key in held]
         assert client.pipeline([("SET", f"new:{key}", key) for key in range(300)]) == ["OK"] * 300
 
+    # One dead node is removed before a new one takes its address, the other one afterwards.
+    cluster.operate(alone, "remove", others[0].name)
     for node in others:
-        cluster.operate(alone, "remove", node.name)
         node.data = node.data.with_name("new")
     cluster.start(*others)
+    cluster.until("both have joined", lambda: len(alone.status()["nodes"]) == 4)
+    cluster.operate(alone, "remove", others[1].name)
     cluster.until_settled(3)
+    assert [node["state"] for node in alone.status()["nodes"]] == ["alive"] * 3
 
 
 def test_the_last_node_that_holds_data_is_not_drained():

@@ -45,6 +45,13 @@ pub enum JoinError {
         /// The cluster that this node belongs to.
         wanted: ClusterId,
     },
+    /// Another running node announces the address that this one has.
+    #[error(
+        "another running node of the cluster already announces {}:{}, or bus port {} of that host: give each node its own \
+         --announce-host, or its own --cluster-announce-port and --cluster-announce-bus-port",
+        .0.host, .0.client_port, .0.bus_port
+    )]
+    AddressTaken(Address),
     /// The cluster refuses this incarnation.
     #[error(transparent)]
     Refused(#[from] Refused),
@@ -78,6 +85,9 @@ pub async fn join(
             Ok(Answer::Joined(cluster, Ok(outcome))) => {
                 let version = outcome.version;
                 return Ok(Joined { cluster, version });
+            }
+            Ok(Answer::Joined(_, Err(ProposeError::Refused(Refused::Unfit)))) => {
+                return Err(JoinError::AddressTaken(info.address.clone()));
             }
             Ok(Answer::Joined(_, Err(ProposeError::Refused(refused)))) => return Err(refused.into()),
             Ok(Answer::Joined(_, Err(error))) => error.to_string(),

@@ -23,6 +23,7 @@
 //!
 //! It must be opened, and used, within a tokio runtime of one thread that nothing slow runs on.
 
+mod addresses;
 mod choice;
 mod contact;
 mod file;
@@ -69,7 +70,7 @@ use crate::{
     disk::{self, Allocate},
     events::TellDirectives,
     fatal::Fatal,
-    ids::{NodeId, Version},
+    ids::{Incarnation, NodeId, Version},
     topology::{NodeInfo, Settings, Topology},
 };
 
@@ -164,6 +165,8 @@ pub struct Status {
 /// This node's part in the council. See the module's page for the order of calls.
 pub struct Council {
     node: NodeId,
+    /// The first incarnation of this process.
+    started_as: Incarnation,
     raft: Raft,
     log: Log,
     links: Links,
@@ -210,7 +213,8 @@ impl Council {
         let heart = tokio::spawn(send_heartbeats(raft.clone(), node, status.clone()));
         let under_way = Semaphore::new(PROPOSALS_LIMIT);
         let wall_ms = settings.wall_ms;
-        let council = Self { node, raft, log, links, wall_ms, status, under_way, watcher, heart };
+        let started_as = directory.incarnation();
+        let council = Self { node, started_as, raft, log, links, wall_ms, status, under_way, watcher, heart };
         if council.configuration().voters == [node] {
             // There is nobody to wait for.
             council.elect().await?;

@@ -130,6 +130,12 @@ impl Council {
     }
 
     async fn propose_here(&self, change: Change, deadline: Deadline) -> Result<Outcome, NotHere> {
+        if let Change::Admit(info) = &change
+            && self.is_leader()
+            && self.is_address_taken(info).await
+        {
+            return Err(NotHere::Failed(Refused::Unfit.into()));
+        }
         loop {
             // The first node of a cluster decides for all that come.
             let is_first = matches!(change, Change::Found { .. });

@@ -68,7 +68,7 @@ impl Transport for Net {
 
 fn node_info(node: u8, incarnation: u64) -> NodeInfo {
     let mut info = info(node, incarnation);
-    info.address.bus_port = node.into();
+    (info.address.client_port, info.address.bus_port) = (node.into(), node.into());
     info
 }
 
@@ -340,7 +340,7 @@ async fn a_voter_that_is_gone_for_good_is_replaced() {
     let mut cluster = Cluster::of(4).await;
     let leader = cluster.node(1);
     cluster.stop(3).await;
-    let dead = Member { node: NodeId([3; 20]), incarnation: crate::Incarnation(1) };
+    let dead = Member { node: NodeId([3; 20]), incarnation: Incarnation(1) };
     leader.propose(Change::End { member: dead, by: Verdict::Itself }).await.unwrap();
     leader.reconcile(&BTreeSet::new()).await.unwrap();
     assert_eq!(leader.configuration().voters, ids(&[1, 2, 3]), "it may come back");
@@ -895,4 +895,17 @@ fn messages_of_the_release_before_are_read_and_written_as_that_does() {
         let answer: Result<Answer, Rejection> = codec::decode(bytes).unwrap();
         assert_eq!(codec::encode_in(answer.as_ref().unwrap().format(), &answer), bytes);
     }
+}
+
+#[tokio::test]
+async fn an_address_is_refused_while_its_node_runs() {
+    let mut cluster = Cluster::of(2).await;
+    let seed = [node_info(1, 1).address];
+    let at = |node| NodeInfo { address: node_info(node, 1).address, ..node_info(9, 1) };
+    for taken in [1, 2] {
+        let refused = join(&cluster.net, &seed, None, &at(taken)).await;
+        assert!(matches!(refused, Err(JoinError::AddressTaken(_))), "{refused:?}");
+    }
+    cluster.stop(2).await;
+    join(&cluster.net, &seed, None, &at(2)).await.unwrap();
 }

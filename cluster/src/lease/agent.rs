@@ -119,6 +119,7 @@ pub struct Agent {
     topology: Arc<Topology>,
     raft: RaftView,
     asks: u64,
+    beats_received: u64,
     skews: BTreeMap<NodeId, i64>,
     /// The newest format that each node reads, as far as this one hears their beats.
     reads: BTreeMap<Member, u8>,
@@ -144,6 +145,7 @@ impl Agent {
             topology: Arc::new(Topology::unfounded()),
             raft: RaftView::default(),
             asks: 0,
+            beats_received: 0,
             skews: BTreeMap::new(),
             reads: BTreeMap::new(),
             outbox: Outbox::default(),
@@ -224,6 +226,11 @@ impl Agent {
         self.skews.iter().map(|(node, skew)| (*node, *skew))
     }
 
+    /// How many beats have arrived from other nodes. Only members of the council receive any.
+    pub fn beats_received(&self) -> u64 {
+        self.beats_received
+    }
+
     /// A newer [format](codec) than the cluster uses, if every node of the topology reads it, and the version of that
     /// topology. A node that is not there may come back with the release before this one. Only members of the council hear
     /// of all nodes.
@@ -258,6 +265,7 @@ impl Agent {
         self.detector.stir();
         match body {
             Body::Beat(beat) => {
+                self.beats_received += 1;
                 if let Some(answer) = self.answer(now, from, &beat) {
                     let datagram =
                         Datagram { from: self.holder.me(), to: from.node, body: Body::Answer(answer) };

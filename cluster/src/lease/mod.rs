@@ -67,8 +67,9 @@ pub const BEAT: Duration = Duration::from_millis(50);
 /// By how much one clock may run faster than another: one part in this many, 2 %.
 pub const DRIFT_PART: u32 = 50;
 
-/// The longest lease that a beat may ask for; a member promises no longer than this.
-pub const MAX_LEASE: Duration = Duration::from_secs(10);
+/// The longest lease that a beat may ask for; a member promises no longer than this. It is the upper limit of the setting
+/// `lease-ms`. Members of earlier releases promise at most 10 s, which is safe because each promise states its length.
+pub const MAX_LEASE: Duration = Duration::from_secs(60);
 
 /// An instant by one of the clocks of a [`Reading`](clocks::Reading), in nanoseconds. Neither goes back. Instants of
 /// different clocks, of different machines, or from before a reboot cannot be compared.

@@ -408,6 +408,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_lease_is_promised_in_full_up_to_a_minute() {
+        let mut promiser = promiser();
+        for (counter, asked, promised) in [(1, 30, 30), (2, 60, 60), (3, 61, 60)] {
+            let beat = Beat { lease: Duration::from_secs(asked), ..beat(counter) };
+            let reply = promiser.beat(ms(1_000), member(2, 1), &beat);
+            assert_eq!(reply, Some(Reply::Promise(Duration::from_secs(promised))));
+        }
+    }
+
     fn ask(promiser: &mut PromiseBook, counter: u64, about: Member) -> Vec<Member> {
         let ask = Ask { counter, about, council: Stamp::default() };
         promiser.ask(member(1, 1), &ask);

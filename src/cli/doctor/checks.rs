@@ -32,6 +32,9 @@ const RENEWAL: u64 = 14 * 86_400;
 const RESTART: &str =
     "systemctl restart ringfort # on one machine after the other, once the newest program is installed there";
 
+/// Brings missing nodes back.
+const START_OTHERS: &str = "ringfort server … # on the machines of the others, as they were started before";
+
 /// What was learned of a cluster.
 pub(super) struct Cluster {
     /// How one node sees it.
@@ -115,6 +118,12 @@ impl Cluster {
             .filter_map(|patient| Some((patient.node.address.as_str(), patient.report.as_ref().ok()?)))
     }
 
+    /// How many voters are alive, and how many there are.
+    fn voters(&self) -> (usize, usize) {
+        let voters = self.status.nodes.iter().filter(|node| node.votes);
+        voters.fold((0, 0), |(alive, all), node| (alive + usize::from(node.state != "dead"), all + 1))
+    }
+
     /// `redis-cli` for the node at this address.
     pub(super) fn at(&self, address: &str) -> String {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, "6379"));
@@ -134,7 +143,7 @@ fn majority(cluster: &Cluster) -> Option<Finding> {
     finding(
         format!("{} hears no majority of the council", cluster.status.asked_address()),
         "It serves nothing until most members of the council are back, and what it says of other nodes is old",
-        "ringfort server … # on the machines of the others, as they were started before",
+        START_OTHERS,
     )
 }
 
@@ -159,7 +168,31 @@ fn silent(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn gone(cluster: &Cluster) -> Option<Finding> {
-    let node = cluster.status.nodes.iter().find(|node| node.state == "dead")?;
+    let nodes = &cluster.status.nodes;
+    let dead = || nodes.iter().filter(|node| node.state == "dead");
+    let node = dead().next()?;
+    let (alive, voters) = cluster.voters();
+    if cluster.status.without_majority_ms.is_some() || alive <= voters / 2 {
+        // All nodes may be restarting. Without a majority, none can be removed.
+        let addresses = Vec::from_iter(dead().map(|node| node.address.as_str())).join(", ");
+        return finding(
+            format!(
+                "{} of the cluster's {} nodes are not back yet: {addresses}",
+                dead().count(),
+                nodes.len()
+            ),
+            "The cluster waits for a majority of its council, and for the data that these nodes have saved",
+            START_OTHERS,
+        );
+    }
+    if cluster.nodes.iter().any(|patient| patient.node.address == node.address) {
+        let id = node.id.get(..8).unwrap_or(&node.id);
+        return finding(
+            format!("node {id} is gone, and another one has taken its address {}", node.address),
+            "The cluster counts it as a member until it is removed",
+            format!("ringfort cluster remove {id}"),
+        );
+    }
     finding(
         format!("{} is gone", node.address),
         "The others do its work, and one more failure may cost data or the majority",
@@ -179,23 +212,27 @@ fn short_of_copies(cluster: &Cluster) -> Option<Finding> {
 
 /// Whether the council would still have a majority without any one of its members.
 fn spare(cluster: &Cluster) -> Option<Finding> {
-    let members = cluster.status.nodes.iter().filter(|node| node.votes);
-    let (alive, all) =
-        members.fold((0, 0), |(alive, all), node| (alive + usize::from(node.state != "dead"), all + 1));
-    (alive <= all / 2 + 1).then_some(())?;
-    let what = match cluster.nodes.len() {
-        1 => "the cluster has one node".to_owned(),
-        2 => "the cluster has two nodes, of which one decides alone".to_owned(),
-        _ => format!("{alive} of {all} members of the council are left"),
-    };
-    finding(
-        what,
-        "If a node fails that is needed for a majority, nothing is served until it is back",
-        format!(
-            "ringfort server --join {} # on another machine; three nodes can spare one",
-            cluster.status.asked_address()
+    let (status, (alive, all)) = (&cluster.status, cluster.voters());
+    // Without a leader the node's view may be outdated, and other checks report the lost majority.
+    (status.leader.is_some() && alive <= all / 2 + 1).then_some(())?;
+    let join = format!(
+        "ringfort server --join {} # on another machine; three nodes can spare one",
+        status.asked_address()
+    );
+    let (what, mend) = match (status.nodes.len(), cluster.nodes.len()) {
+        (1, _) => ("the cluster has one node".to_owned(), join),
+        (2, 2) => ("the cluster has two nodes, of which one decides alone".to_owned(), join),
+        (nodes, running @ ..3) => {
+            (format!("{running} of the cluster's {nodes} nodes are running"), START_OTHERS.into())
+        }
+        (_, running) if all < 3 => (
+            format!("only {all} of {running} running nodes vote"),
+            "ringfort cluster status # nodes get a vote when they have caught up, unless they are draining"
+                .into(),
         ),
-    )
+        _ => (format!("{alive} of {all} members of the council are left"), join),
+    };
+    finding(what, "If a node fails that is needed for a majority, nothing is served until it is back", mend)
 }
 
 fn open(cluster: &Cluster) -> Option<Finding> {

@@ -12,6 +12,7 @@ use super::{
     cluster::status,
     tls::TlsArgs,
 };
+use crate::log::escape;
 
 /// There is nothing to do.
 const WELL: u8 = 0;
@@ -53,7 +54,7 @@ pub(super) fn run(args: &Args) -> ExitCode {
     let findings = find(&cluster);
     match args.json {
         true => println!("{}", serde_json::json!({ "nodes": cluster.nodes.len(), "findings": findings })),
-        false => print!("{}", text(cluster.nodes.len(), &findings)),
+        false => print!("{}", text(&cluster, &findings)),
     }
     ExitCode::from(if findings.is_empty() { WELL } else { FINDINGS })
 }
@@ -74,10 +75,12 @@ fn look(mut client: Client, login: Login<'_>) -> Result<Cluster, String> {
     Ok(Cluster { nodes: nodes.collect(), status, redis_cli: login.tls.redis_cli() })
 }
 
-fn text(nodes: usize, findings: &[Finding]) -> String {
-    let looked = match nodes {
-        1 => "1 node was looked at".to_owned(),
-        _ => format!("{nodes} nodes were looked at"),
+fn text(cluster: &Cluster, findings: &[Finding]) -> String {
+    let looked = match (cluster.nodes.len(), cluster.status.nodes.len()) {
+        (1, 1) => "1 node was looked at".to_owned(),
+        (1, all) => format!("1 of {all} nodes was looked at"),
+        (nodes, all) if nodes < all => format!("{nodes} of {all} nodes were looked at"),
+        (nodes, _) => format!("{nodes} nodes were looked at"),
     };
     let found = match findings.len() {
         0 => "there is nothing to do".to_owned(),
@@ -86,8 +89,8 @@ fn text(nodes: usize, findings: &[Finding]) -> String {
     };
     let mut text = format!("{looked}: {found}.\n");
     for (number, Finding { what, why, mend }) in (1..).zip(findings) {
-        text.push_str(&format!("\n{number}. {what}.\n   {why}.\n"));
-        mend.iter().for_each(|command| text.push_str(&format!("   $ {command}\n")));
+        text.push_str(&format!("\n{number}. {}.\n   {why}.\n", escape::line(what)));
+        mend.iter().for_each(|command| text.push_str(&format!("   $ {}\n", escape::line(command))));
     }
     text
 }

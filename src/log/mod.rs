@@ -3,6 +3,10 @@
 //! A process has one log. How much it holds can be set in two ways: by one of Redis' [levels](Level) (`loglevel`, which
 //! CONFIG SET changes), or by a filter with a level for each module (`--log`, and `PUT /log?filter=` on the admin
 //! port). The one that was set last is in force.
+//!
+//! Messages and fields are [escaped](escape) when they are written, so callers log text from users as it is.
+
+pub mod escape;
 
 use std::{
     io::{IsTerminal, stdout},
@@ -51,7 +55,7 @@ impl Format {
 /// How much is logged, as Redis names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// Each connection, and messages of libraries.
+    /// Each connection, and messages of libraries other than Raft's, which logs every heartbeat.
     Debug,
     /// Each connection.
     Verbose,
@@ -78,7 +82,7 @@ impl Level {
     /// The filter that it stands for.
     pub fn filter(self) -> &'static str {
         match self {
-            Self::Debug => "debug,openraft=debug",
+            Self::Debug => "debug",
             Self::Verbose => "info,ringfort=debug,ringfort_cluster=debug",
             Self::Notice => "info",
             Self::Warning => "warn",
@@ -117,8 +121,8 @@ pub fn init(filter: &str, format: Format) -> Result<(), LogError> {
     let layer = tracing_subscriber::fmt::layer().with_target(false);
     let layer = if stdout().is_terminal() { layer } else { layer.with_ansi(false) };
     let done = match format {
-        Format::Text => registry.with(layer).try_init(),
-        Format::Json => registry.with(layer.json()).try_init(),
+        Format::Text => registry.with(layer.fmt_fields(escape::Fields)).try_init(),
+        Format::Json => registry.with(layer.json().with_writer(|| escape::Stdout)).try_init(),
     };
     done.map_err(|_| LogError::None)?;
     FILTER.set(handle).map_err(|_| LogError::None)
@@ -202,7 +206,7 @@ mod tests {
     #[test]
     fn every_level_stands_for_a_filter() {
         for level in Level::ALL {
-            assert!(parse(level.filter()).is_ok(), "{}", level.name());
+            assert!(parse(level.filter()).unwrap().to_string().contains("openraft=off"), "{}", level.name());
         }
     }
 

@@ -1,0 +1,45 @@
+//! The leader admits no node at an address that another running node announces.
+//!
+//! The topology alone cannot decide that: a node may take the address of one that has died, even before the death is
+//! declared, and nodes may swap addresses when all of them restart. So the leader asks whether the other node still answers.
+//!
+//! The refusal is [`Refused::Unfit`](crate::Refused::Unfit), which nodes of every release can decode. An admission has no
+//! other reason for it.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{Council, network::Request, types::Peer};
+use crate::{ids::Version, topology::NodeInfo};
+
+/// How long the node that had the address first may take to answer.
+const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+
+impl Council {
+    /// Whether another running node announces the same host, and the same bus port or client port.
+    pub(super) async fn is_address_taken(&self, info: &NodeInfo) -> bool {
+        let topology = self.topology().load_full();
+        let address = &info.address;
+        // Earlier releases admitted nodes that share a client port, for example behind a load balancer. These may restart.
+        let is_new = topology.nodes.get(&info.id).is_none_or(|known| known.info.address != *address);
+        let collides = |other: &&NodeInfo| {
+            let shares_port = other.address.bus_port == address.bus_port
+                || (is_new && other.address.client_port == address.client_port);
+            other.id != info.id && shares_port && other.address.host.eq_ignore_ascii_case(&address.host)
+        };
+        let others = topology.nodes.values().map(|node| &node.info).filter(collides);
+        join_all(others.map(|other| self.is_running(other))).await.contains(&true)
+    }
+
+    /// Whether a node still runs at the address that the topology has for it.
+    async fn is_running(&self, info: &NodeInfo) -> bool {
+        // Behind NAT, a node may be unable to connect to its own address.
+        if info.id == self.node && info.incarnation >= self.started_as {
+            return true;
+        }
+        // No topology is newer than this, so the answer is short.
+        let request = Request::Topology(Version(u64::MAX));
+        self.links.ask(&Peer::new(info), request, ANSWER_LIMIT).await.is_ok()
+    }
+}

@@ -1,0 +1,52 @@
+//! The report of `ringfort cluster recover` on the data that is gone.
+
+use super::{client::Client, events::utc};
+use crate::control::loss::Loss;
+
+/// Shown if the node does not know the request.
+pub(super) const UNKNOWN: &str =
+    "This node runs an earlier release, which cannot report how much data is gone.";
+
+/// Asks the node what a recovery would lose. Returns `None` if it runs an earlier release.
+pub(super) fn ask(client: &mut Client) -> Result<Option<Loss>, String> {
+    match client.call(&["RINGFORT", "LOSS"]) {
+        Ok(text) => {
+            serde_json::from_str(&text).map_err(|error| format!("the node's answer cannot be read: {error}"))
+        }
+        Err(error) if error.contains("RINGFORT takes") => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The loss in words, one sentence on each line.
+pub(super) fn text(loss: &Loss) -> String {
+    let Loss { shards, in_sync, behind, in_snapshot, snapshot_time_ms, lost, keys_kept, keys_lost } = *loss;
+    let mut lines = vec![match (lost, keys_lost) {
+        (0, _) => format!("No shard is lost: this node has all {shards}, with {keys_kept} keys."),
+        (_, None) => {
+            format!("All data is gone: this node has none of the {shards} shards. They will start empty.")
+        }
+        (_, Some(keys)) => format!(
+            "{lost} of {shards} shards are gone ({:.1} % of the slots, about {keys} keys) and will start empty. This node \
+             keeps {keys_kept} keys.",
+            100.0 * lost as f64 / shards as f64
+        ),
+    }];
+    if in_sync > 0 {
+        lines.push(format!(
+            "{in_sync} shards are in sync. Those that it holds as a replica may lack the last writes before the failure."
+        ));
+    }
+    if behind > 0 {
+        lines.push(format!(
+            "{behind} shards come from replicas that had fallen behind, and lack recent writes."
+        ));
+    }
+    if let Some(time) = snapshot_time_ms {
+        lines.push(format!(
+            "{in_snapshot} shards come from a snapshot of {}, and lack all later writes.",
+            utc(time)
+        ));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,68 @@
+//! How much data the cluster loses if this node [recovers](super::recover) alone.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    node::Node,
+    snapshots::{Kept, kept},
+    store::{DATABASES, Role},
+};
+
+/// Where each shard would come from. The four numbers of shards add up to `shards`.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The number of shards of the cluster.
+    pub shards: u64,
+    /// Shards that the node has in memory, as the primary or as an in-sync replica.
+    pub in_sync: u64,
+    /// Shards that it has in memory, as a replica that has fallen behind.
+    pub behind: u64,
+    /// Shards that it has only in a snapshot.
+    pub in_snapshot: u64,
+    /// When the oldest of these snapshots was begun, in Unix milliseconds.
+    pub snapshot_time_ms: Option<u64>,
+    /// Shards that it does not have.
+    pub lost: u64,
+    /// The keys in all shards that it has.
+    pub keys_kept: u64,
+    /// An estimate of the keys in the lost shards, from the mean of the others; `None` if all shards are lost.
+    pub keys_lost: Option<u64>,
+}
+
+/// The loss as JSON. Reads the manifests of snapshots, off the control thread.
+pub(super) async fn json(node: &Arc<Node>) -> Result<String, String> {
+    let node = Arc::clone(node);
+    let loss = tokio::task::spawn_blocking(move || loss(&node, kept::list(&node))).await;
+    Ok(serde_json::to_string(&loss.map_err(|error| error.to_string())?).expect("plain data"))
+}
+
+fn loss(node: &Node, mut snapshots: Vec<Kept>) -> Loss {
+    let (topology, me) = (node.topology.load_full(), node.member());
+    snapshots.sort_unstable_by(|one, other| other.manifest.place().cmp(&one.manifest.place()));
+    let mut loss = Loss { shards: topology.shards.len() as u64, ..Loss::default() };
+    for (id, agreed) in topology.shards() {
+        let in_memory = {
+            let shard = node.store.lock(id);
+            (shard.core.role != Role::Absent)
+                .then(|| (0..DATABASES).map(|db| shard.len(db) as u64).sum::<u64>())
+        };
+        let saved = |kept: &Kept| {
+            let (file, section) = kept.manifest.find(id.0)?;
+            kept.files.contains(&file.name).then_some((kept.manifest.time, section.keys))
+        };
+        if let Some(keys) = in_memory {
+            loss.keys_kept += keys;
+            *if agreed.is_in_sync(me) { &mut loss.in_sync } else { &mut loss.behind } += 1;
+        } else if let Some((time, keys)) = snapshots.iter().find_map(saved) {
+            loss.keys_kept = loss.keys_kept.saturating_add(keys);
+            loss.in_snapshot += 1;
+            loss.snapshot_time_ms = Some(loss.snapshot_time_ms.map_or(time, |oldest| oldest.min(time)));
+        } else {
+            loss.lost += 1;
+        }
+    }
+    loss.keys_lost = loss.keys_kept.saturating_mul(loss.lost).checked_div(loss.shards - loss.lost);
+    loss
+}
