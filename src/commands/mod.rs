@@ -75,7 +75,7 @@ pub use self::{
     error::CommandError,
     keys::{Begin, Find, KeyFlags, KeySpec},
     reply::Reply,
-    streams::{CHECK, UNBALANCED, extensions as stream_extensions, replayed as replayed_on_stream},
+    streams::{CHECK, extensions as stream_extensions, replayed as replayed_on_stream, unbalanced},
 };
 pub use crate::config::Limits;
 use crate::store::{Db, Key, Kind};

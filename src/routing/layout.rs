@@ -3,7 +3,7 @@
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::Request;
-use crate::commands::{CommandError, Find, Gather, UNBALANCED};
+use crate::commands::{CommandError, Find, Gather, unbalanced};
 
 /// Where the words that belong to each key are among the arguments.
 #[derive(Clone, Copy)]
@@ -24,7 +24,11 @@ impl Layout {
         if gather.is_of_streams() {
             let first = spec.and_then(|spec| spec.indices(args).next()).ok_or(CommandError::Syntax)?;
             let layout = Self { first, step: 1, stride: keys, words: 2 };
-            return if args.len() == first + 2 * keys { Ok(layout) } else { Err(UNBALANCED) };
+            return if args.len() == first + 2 * keys {
+                Ok(layout)
+            } else {
+                Err(unbalanced(!matches!(gather, Gather::Streams)))
+            };
         }
         let step = match spec.map(|spec| spec.find) {
             Some(Find::Range { step, .. }) => usize::from(step),

@@ -28,7 +28,7 @@ mod trim;
 use ringfort_protocol::Args;
 
 pub use self::{
-    read::{CHECK, UNBALANCED},
+    read::{CHECK, unbalanced},
     replay::replayed,
     restore::extensions,
 };

@@ -157,7 +157,7 @@ impl<'a> Request<'a> {
                     request.first = at + 1;
                     request.streams = behind / 2;
                     if !behind.is_multiple_of(2) {
-                        return Err(if in_group { UNBALANCED_IN_GROUP } else { UNBALANCED });
+                        return Err(unbalanced(in_group));
                     }
                     break;
                 }
@@ -288,15 +288,14 @@ const STREAM_IS_GONE: CommandError = CommandError::other("UNBLOCKED the stream k
 const GROUP_IS_GONE: CommandError =
     CommandError::other("NOGROUP the consumer group this client was blocked on no longer exists");
 
-/// The error if there is not one id for each key.
-pub const UNBALANCED: CommandError = CommandError::other(
-    "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-);
-
-/// The error of XREADGROUP in that case.
-const UNBALANCED_IN_GROUP: CommandError = CommandError::other(
-    "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
-);
+/// The error of XREADGROUP, or else of XREAD, if there is not one id for each key.
+pub fn unbalanced(in_group: bool) -> CommandError {
+    CommandError::other(if in_group {
+        "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
+    } else {
+        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+    })
+}
 
 /// Writes the streams in which `each` finds entries, or null if there are none. Returns their number.
 fn serve(
