@@ -16,8 +16,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::transfer::{self, Target};
 use crate::{
     import::{
-        Address, Choice,
-        follow::{self, Existing, Options, Progress},
+        self, Address, Choice, Comparison, CutOver, Refused,
+        follow::{self, Existing, Expiry, Options, Progress, Summary},
     },
     log::escape,
     runtime::lock::lock,
@@ -34,14 +34,33 @@ const STOPPED_EARLY: &str =
 pub(super) struct Args {
     /// The server, or any node of a Redis Cluster: redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS
     source: Address,
-    /// Stops writes at the source once the cluster has nearly everything, waits for the rest, and ends
+    /// Stops writes at the source once the cluster has nearly everything, waits for the rest, compares both, and ends
     #[arg(long)]
     cut_over: bool,
     /// For how many seconds the cut-over stops writes at the source
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=86_400))]
     pause: u32,
     #[command(flatten)]
+    checks: Checks,
+    /// Ends an import that was killed, without contacting the source, so that the imported keys start to expire
+    #[arg(long, conflicts_with = "cut_over")]
+    abandon: bool,
+    #[command(flatten)]
     target: Target,
+}
+
+/// The checks of a cut-over.
+#[derive(Debug, clap::Args)]
+struct Checks {
+    /// Compares every value at the cut-over, instead of the key counts and a sample
+    #[arg(long, requires = "cut_over")]
+    verify: bool,
+    /// Completes the cut-over even if the cluster lacks keys, such as those of modules or evicted ones
+    #[arg(long, requires = "cut_over")]
+    partial: bool,
+    /// Cuts over although Sentinel monitors the source. Make sure first that it cannot promote a replica
+    #[arg(long, requires = "cut_over")]
+    allow_sentinel: bool,
 }
 
 pub(super) fn run(args: &Args) -> Result<(), String> {
@@ -54,8 +73,20 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
         node: args.target.node(),
         choice: Choice { db: db.or(args.source.db), pattern },
         existing: if args.target.replace { Existing::Overwrite } else { Existing::Refuse },
-        cut_over: args.cut_over.then(|| Duration::from_secs(args.pause.into())),
+        expiry: Expiry::AfterRun,
+        cut_over: args.cut_over.then(|| CutOver {
+            pause: Duration::from_secs(args.pause.into()),
+            verifies_all: args.checks.verify,
+            is_partial: args.checks.partial,
+            allows_sentinel: args.checks.allow_sentinel,
+        }),
     };
+    if args.abandon {
+        import::abandon(&options.node, &options.choice).map_err(|error| error.to_string())?;
+        args.target.note(&format!("the import from {} was abandoned", args.source));
+        println!("The import has ended. The cluster keeps the imported keys, and their deadlines apply.");
+        return Ok(());
+    }
     let is_stopped = stop_at_signals().map_err(|error| format!("signals cannot be watched: {error}"))?;
     let bars = Bars::default();
     let mut lines: Vec<Line> = Vec::new();
@@ -70,10 +101,13 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
         lines.iter_mut().zip(all).for_each(|(line, progress)| line.show(progress));
     });
     // It may have ended before it heard of the signal.
-    let was_stopped = result.as_ref().is_ok_and(|summary| summary.paused.is_zero());
+    let was_stopped = result.as_ref().is_ok_and(|summary| summary.comparison.is_none());
     if is_noted {
         args.target.note(&match &result {
             Ok(_) if was_stopped => format!("the import from {} was stopped", args.source),
+            Ok(summary) if summary.paused.is_zero() => {
+                format!("the import from {} has failed: the cluster differs from it", args.source)
+            }
             Ok(_) => format!("the import from {} is complete", args.source),
             Err(error) => format!("the import from {} has failed: {error}", args.source),
         });
@@ -81,7 +115,7 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     let summary = result?;
     lines.iter().for_each(|line| line.bar.finish_and_clear());
     transfer::report(&summary);
-    if was_stopped {
+    let Some(comparison) = &summary.comparison else {
         let text = if summary.can_go_on { STOPPED } else { STOPPED_EARLY };
         // Who waits for the cut-over must not go on as if it was done.
         if !summary.can_go_on || args.cut_over {
@@ -89,10 +123,41 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
         }
         println!("{text}");
         return Ok(());
+    };
+    conclude(&args.source, &summary, comparison)
+}
+
+/// Prints the result of a cut-over. Fails unless clients can be sent over.
+fn conclude(source: &Address, summary: &Summary, comparison: &Comparison) -> Result<(), String> {
+    let Comparison { values, missing, different } = comparison;
+    println!("Compared the keys of {source} with the cluster, and {values} of their values.");
+    for (Refused { keys, has_more }, what) in [(missing, "Missing"), (different, "Different")] {
+        if !keys.is_empty() {
+            println!("{what} keys ({}{}):", if *has_more { "more than " } else { "" }, keys.len());
+            keys.iter().for_each(|key| println!("  {key}"));
+        }
     }
+    if summary.paused.is_zero() {
+        return Err(if different.keys.is_empty() {
+            format!(
+                "the cluster lacks data that {source} has, so the cut-over was cancelled and the source takes writes again. \
+                 To cut over without that data, add --partial"
+            )
+        } else {
+            format!(
+                "the cluster differs from {source}, so the cut-over was cancelled and the source takes writes again. Make sure \
+                 that nothing else writes to the cluster, remove its keys by FLUSHALL, and import again"
+            )
+        });
+    }
+    let is_complete = missing.keys.is_empty() && summary.refused.keys.is_empty();
+    let state = if is_complete {
+        format!("The cluster has everything that {source} has.")
+    } else {
+        format!("The cluster has the data of {source}, except for what is listed above.")
+    };
     println!(
-        "The cluster has everything that {} has. Send its clients over now: it takes no writes for another {} seconds.",
-        args.source,
+        "{state} Send its clients over now: it takes no writes for another {} seconds.",
         summary.paused.as_secs()
     );
     Ok(())

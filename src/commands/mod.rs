@@ -33,7 +33,7 @@ pub(crate) mod generic;
 mod geo;
 mod hashes;
 mod help;
-mod hyperloglog;
+pub(crate) mod hyperloglog;
 pub mod info;
 pub mod keys;
 mod latency;

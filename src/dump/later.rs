@@ -5,20 +5,23 @@ use super::{
     wire::{put_len, put_string},
 };
 
-/// The payload of the same hash with all deadlines of its fields later by so many milliseconds; `None` if it has no such
-/// deadlines.
-pub fn later(payload: &[u8], by: u64) -> Option<Vec<u8>> {
+/// The longest string in a payload: the default of `proto-max-bulk-len`. A compressed one is longer than its payload.
+const LONGEST: usize = 512 << 20;
+
+/// The payload of the same hash with each deadline of a field replaced by what `delay` returns for it, if anything; `None` if
+/// it has no such deadlines.
+pub fn later(payload: &[u8], delay: impl Fn(u64) -> Option<u64>) -> Option<Vec<u8>> {
     if !matches!(payload.first(), Some(&(types::HASH_2 | types::HASH_METADATA | types::HASH_LISTPACK_EX))) {
         return None;
     }
-    let Ok(Decoded::Hash(pairs, deadlines)) = decode(payload, payload.len()) else { return None };
+    let Ok(Decoded::Hash(pairs, deadlines)) = decode(payload, LONGEST) else { return None };
     let mut out = vec![types::HASH_2];
     put_len(&mut out, deadlines.len());
     for ((field, value), deadline) in pairs.pairs().zip(deadlines) {
         put_string(&mut out, field);
         put_string(&mut out, value);
         // -1 means no deadline.
-        let later = deadline.map_or(u64::MAX, |deadline| (deadline + by).min(i64::MAX as u64));
+        let later = deadline.map_or(u64::MAX, |deadline| delay(deadline).unwrap_or(deadline));
         out.extend_from_slice(&later.to_le_bytes());
     }
     seal(&mut out, VALKEY_9);
@@ -40,8 +43,8 @@ mod tests {
         }
         seal(&mut payload, VALKEY_9);
         let Ok(Decoded::Hash(pairs, _)) = decode(&payload, 9) else { panic!("{payload:?}") };
-        let found = later(&payload, 7).unwrap();
+        let found = later(&payload, |deadline| Some(deadline + 7)).unwrap();
         assert_eq!(decode(&found, 9), Ok(Decoded::Hash(pairs, vec![Some(12), None])));
-        assert_eq!(later(b"\0\x01v", 7), None);
+        assert_eq!(later(b"\0\x01v", Some), None);
     }
 }

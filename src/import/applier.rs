@@ -24,13 +24,12 @@ use super::{
     connection::{full, is_full, is_passing},
     note::Note,
     parts::keys,
+    scan::{self, Scan},
     since::Since,
     stream::{Batch, Special},
     target::evicts,
+    topology::Slots,
 };
-
-/// How many keys are removed, or looked at, by one command.
-const KEYS_AT_ONCE: &str = "1000";
 
 /// How long the cluster may refuse the same writes before the import gives up.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -81,6 +80,8 @@ pub(super) struct Applier {
     via: usize,
     /// The note that the cluster has.
     pub(super) note: Note,
+    /// Whether imported hash fields may have deadlines. The next note records it.
+    pub(super) has_fields: bool,
     /// What the cluster has refused for good.
     pub(super) refused: Refused,
     /// The processes of the cluster as they were when all writes were replicated.
@@ -99,7 +100,7 @@ impl Applier {
     pub(super) fn new(target: Target, key: String, run: u64) -> Self {
         let processes = target.processes.clone();
         let (connection, via, refused, unconfirmed, uncertain) = Default::default();
-        let note = Note { run, reached: None, db: 0, ahead: None };
+        let note = Note { run, ..Note::default() };
         let looked = Since::now();
         Self {
             target,
@@ -108,6 +109,7 @@ impl Applier {
             connection,
             via,
             note,
+            has_fields: false,
             refused,
             processes,
             looked,
@@ -135,7 +137,7 @@ impl Applier {
 
     /// Writes a note, whatever it was before. From then on it is that of this run.
     pub(super) fn write_note(&mut self, note: Note) -> Result<(), Error> {
-        let note = Note { run: self.run, ..note };
+        let note = Note { run: self.run, has_fields: note.has_fields || self.has_fields, ..note };
         let begun = Since::now();
         loop {
             match self.connect()?.call(&["SET", &self.key, &note.text()]) {
@@ -167,19 +169,19 @@ impl Applier {
 
     /// Writes the note of a source of which nothing was applied yet since this position.
     pub(super) fn begin_note(&mut self, reached: Option<(String, u64)>) -> Result<(), Error> {
-        self.write_note(Note { run: self.run, reached, db: 0, ahead: None })
+        self.write_note(Note { reached, ..Note::default() })
     }
 
     /// The note once a batch was applied.
     fn note_after(&self, batch: &Batch) -> Note {
-        let Note { run, reached, db, ahead } = self.note.clone();
-        let ahead = ahead.max(Some(batch.copied_at));
+        let note = Note { has_fields: self.note.has_fields || self.has_fields, ..self.note.clone() };
+        let ahead = note.ahead.max(Some(batch.copied_at));
         if batch.is_half {
-            return Note { run, reached, db, ahead: ahead.max(Some(batch.end)) };
+            return Note { ahead: ahead.max(Some(batch.end)), ..note };
         }
-        let id = reached.map_or_else(String::new, |(id, _)| id);
+        let id = note.reached.map_or_else(String::new, |(id, _)| id);
         let ahead = ahead.filter(|ahead| *ahead > batch.end);
-        Note { run, reached: Some((id, batch.end)), db: batch.db, ahead }
+        Note { reached: Some((id, batch.end)), db: batch.db, ahead, ..note }
     }
 
     /// Removes the note: the import is over.
@@ -229,6 +231,11 @@ impl Applier {
             thread::sleep(PAUSE);
             self.via += 1;
             match self.read_note() {
+                // Starting over would remove keys that clients have written since another run's cut-over.
+                Ok(None) if self.was_note_removed() => {
+                    let text = "another command has ended this import, or has removed this key".into();
+                    return Err(Error::Refused { peer: self.key.clone(), text });
+                }
                 Ok(None) => return Ok(Delivered::Lost),
                 Ok(Some(note)) if note.run != self.run => {
                     let text = "another import from this server has taken over".into();
@@ -250,6 +257,18 @@ impl Applier {
         }
     }
 
+    /// Whether a missing note was deleted on purpose, rather than lost to a node failure, an eviction or `FLUSHALL`.
+    fn was_note_removed(&self) -> bool {
+        let is_intact = |target: Target| {
+            self.processes.is_subset(&target.processes)
+                && target
+                    .connect(self.via)
+                    .and_then(|mut cluster| scan::has_keys(&mut cluster))
+                    .unwrap_or(false)
+        };
+        self.target.again().is_ok_and(is_intact) && !self.evicts()
+    }
+
     /// Remembers keys that replicas may not have. One more than allowed stands for all the others.
     fn remember(&mut self, commands: &[u8]) {
         if self.unconfirmed.len() <= UNCONFIRMED_LIMIT {
@@ -265,7 +284,7 @@ impl Applier {
         match &batch.special {
             None | Some(Special::Flushed | Special::Unclear) => {}
             Some(Special::Alone) => self.run_alone(batch)?,
-            Some(Special::Clear { db, pattern }) => self.clear(*db, pattern)?,
+            Some(Special::Clear { db, pattern, slots }) => self.clear(*db, pattern, slots.as_ref())?,
         }
         self.transaction(batch, runs)
     }
@@ -387,30 +406,19 @@ impl Applier {
         Ok(())
     }
 
-    /// Removes the keys of a database, or of all, that match a pattern.
-    fn clear(&self, db: Option<u8>, pattern: &[u8]) -> Result<(), Error> {
+    /// Removes the keys of a database, or of all, that match a pattern and are in these slots.
+    fn clear(&self, db: Option<u8>, pattern: &[u8], slots: Option<&Slots>) -> Result<(), Error> {
         let databases = db.map_or(0..crate::store::DATABASES, |db| db..db + 1);
         let mut connection = self.connect()?;
         for db in databases {
-            connection.call(&["SELECT", &db.to_string()])?;
-            let mut cursor = b"0".to_vec();
-            loop {
-                let scan = [b"SCAN", &*cursor, b"MATCH", pattern, b"COUNT", KEYS_AT_ONCE.as_bytes()];
-                let BytesFrame::Array(parts) = connection.call(&scan)? else { break };
-                let [BytesFrame::BulkString(next), BytesFrame::Array(names)] = &parts[..] else { break };
-                let names = names.iter().filter_map(|name| match name {
-                    BytesFrame::BulkString(name) if !name.starts_with(super::note::PREFIX.as_bytes()) => {
-                        Some(&name[..])
-                    }
-                    _ => None,
-                });
+            scan::select(&mut connection, db)?;
+            let mut scan = Scan::new(Some(pattern));
+            while let Some(names) = scan.next_page(&mut connection)? {
+                let names = names.iter().map(|name| &name[..]);
+                let names = names.filter(|name| slots.is_none_or(|slots| slots.has_key(name)));
                 let words: Vec<&[u8]> = std::iter::once(&b"UNLINK"[..]).chain(names).collect();
                 if words.len() > 1 {
                     connection.call(&words)?;
-                }
-                cursor = next.to_vec();
-                if cursor == b"0" {
-                    break;
                 }
             }
         }

@@ -162,6 +162,14 @@ impl Connection {
         }
     }
 
+    /// Waits for the next reply. Fails unless it is an integer.
+    pub fn integer(&mut self) -> Result<i64, Error> {
+        match self.answer()? {
+            BytesFrame::Integer(number) => Ok(number),
+            _ => Err(self.broken(io::Error::other("an unexpected reply"))),
+        }
+    }
+
     /// Sends a command, and waits for its reply.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<BytesFrame, Error> {
         self.add(args);

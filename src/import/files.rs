@@ -76,7 +76,7 @@ pub(super) fn load<R: Read>(
             return Err(Failure::Stopped);
         }
         match reader.next_item().map_err(Failure::File)? {
-            Item::Fact(..) => {}
+            Item::Fact(name, value) => loader.note_fact(&name, &value),
             Item::Size { db, keys } => expected += if choice.has_db(db) { keys } else { 0 },
             Item::Library(code) => {
                 match target.connect(0)?.call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &code]) {

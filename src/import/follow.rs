@@ -8,7 +8,6 @@
 //! and not before the source has begun to send its own.
 
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -17,18 +16,20 @@ use std::{
     time::Duration,
 };
 
-use redis_protocol::resp2::types::BytesFrame;
-
 use super::{
-    Address, Choice, Connection, Error, Refused, Target,
+    Address, Choice, Comparison, Connection, CutOver, Error, Refused, Target,
     applier::Applier,
-    connection::field,
+    cut_over::Paused,
+    ending::{self, Notes},
     follower::{End, Follower},
     note::Note,
+    postponed::Postponed,
     since::Since,
     source::About,
+    topology::{self, Source},
+    verify::{self, Scope},
 };
-use crate::{control::status::Status, env::random, runtime::lock::lock};
+use crate::{env::random, runtime::lock::lock};
 
 /// How long a source may take to answer a question.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
@@ -44,12 +45,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The cut-over begins when no source is further ahead than this many bytes, or than the cluster applies in a second.
 const CLOSE: u64 = 64 << 10;
 
-/// How long the last writes may take to arrive once the sources stand still.
-const LAST_WRITES: Duration = Duration::from_secs(30);
-
-/// Replicas may have replicas: how many steps it is to the primary at most.
-const STEPS: usize = 8;
-
 /// What is done with keys that the cluster has already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
@@ -59,6 +54,17 @@ pub enum Existing {
     Overwrite,
     /// They are removed.
     Remove,
+}
+
+/// When imported keys start to expire in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// When [`run`] returns.
+    AfterRun,
+    /// When [`forget`] is called. Another node may continue the import until then.
+    AfterForget,
+    /// At once: the import may be ended by a node of an earlier release, which would leave held deadlines in place.
+    AtOnce,
 }
 
 /// What to import.
@@ -72,9 +78,10 @@ pub struct Options {
     pub choice: Choice,
     /// What is done with the cluster's own keys.
     pub existing: Existing,
-    /// For how long to stop the writes at the source, as soon as the cluster has nearly everything. The import ends when it
-    /// has all. `None`: it goes on for ever.
-    pub cut_over: Option<Duration>,
+    /// When deadlines take effect.
+    pub expiry: Expiry,
+    /// How to end the import as soon as the cluster has nearly everything. `None`: it goes on for ever.
+    pub cut_over: Option<CutOver>,
 }
 
 /// How far the import of one source is.
@@ -96,12 +103,24 @@ pub struct Progress {
     pub rate: AtomicU64,
     /// What hinders the import at the moment.
     pub trouble: Mutex<Option<String>>,
+    /// Whether a hello message of a Sentinel has come since this was last reset.
+    pub(super) has_hello: AtomicBool,
 }
 
 impl Progress {
     fn new(source: Address) -> Self {
-        let (keys, expected, follows, applied, reached, rate, trouble) = Default::default();
-        Self { source: Mutex::new(source), keys, expected, follows, applied, reached, rate, trouble }
+        let (keys, expected, follows, applied, reached, rate, trouble, has_hello) = Default::default();
+        Self {
+            source: Mutex::new(source),
+            keys,
+            expected,
+            follows,
+            applied,
+            reached,
+            rate,
+            trouble,
+            has_hello,
+        }
     }
 
     /// By how many bytes the cluster is behind.
@@ -123,7 +142,9 @@ pub struct Summary {
     pub refused: Refused,
     /// Files that were not brought over whole, each with the reason.
     pub damaged: Vec<String>,
-    /// For how long the sources still take no writes.
+    /// The result of the comparison at the cut-over, if the import got that far.
+    pub comparison: Option<Comparison>,
+    /// For how long the sources still take no writes; zero unless the cut-over has succeeded.
     pub paused: Duration,
     /// Whether an import that was stopped can be taken up again where it is.
     pub can_go_on: bool,
@@ -137,14 +158,14 @@ pub fn run(
 ) -> Result<Summary, String> {
     let text = |error: Error| error.to_string();
     let target = Target::look(&options.node).map_err(text)?;
-    let sources = sources(&options.source, &target).map_err(text)?;
-    let run = u64::from_le_bytes(random::bytes());
-    let mut begins_anew = false;
-    for source in &sources {
-        let key = Note::key(&source.to_string(), &options.choice);
-        let note = Applier::new(target.clone(), key, run).read_note().map_err(text)?;
-        begins_anew |= note.is_none_or(|note| note.reached.is_none());
+    let sources = topology::sources(&options.source, &target).map_err(text)?;
+    if let Some(cut_over) = options.cut_over {
+        cut_over.check_early(&sources)?;
     }
+    let run = u64::from_le_bytes(random::bytes());
+    let notes = Notes { target: &target, sources: &sources, choice: &options.choice, run };
+    let found = notes.read().map_err(text)?;
+    let begins_anew = found.iter().any(|note| note.as_ref().is_none_or(|note| note.reached.is_none()));
     let keys = if begins_anew { target.keys().map_err(text)? } else { u64::MAX };
     if keys > 0 && begins_anew && options.existing == Existing::Refuse {
         return Err(format!(
@@ -152,81 +173,36 @@ pub fn run(
              stay. If they are left of an import, remove them by FLUSHALL first"
         ));
     }
-    // By what the cluster itself has noted, which the next run will go by.
-    let can_go_on = || {
-        sources.iter().all(|source| {
-            let key = Note::key(&source.to_string(), &options.choice);
-            let note = Applier::new(target.clone(), key, run).read_note();
-            note.is_ok_and(|note| note.is_some_and(|note| note.reached.is_some()))
-        })
-    };
+    let postponed = Arc::<Postponed>::default();
+    found.iter().flatten().for_each(|note| postponed.record(note.may_hold_fields()));
     let owns_all = keys == 0 || options.existing == Existing::Remove;
-    let (mut removes, mut pause) = (begins_anew && options.existing == Existing::Remove, PAUSE);
-    loop {
-        let all: Vec<_> = sources.iter().map(|source| Arc::new(Progress::new(source.clone()))).collect();
-        let import = Import {
-            options,
-            goes_on,
-            target: &target,
-            run,
-            begins_anew,
-            owns_all,
-            removes: Mutex::new(removes),
-            stop: AtomicBool::new(false),
-        };
-        if let Some(summary) = import.run(&sources, &all, &mut show)? {
-            let can_go_on = summary.paused.is_zero() && can_go_on();
-            return Ok(Summary { can_go_on, ..summary });
-        }
-        if !owns_all && options.existing == Existing::Refuse {
-            return Err(format!(
-                "{} cannot go on from where the last import has ended. To begin anew, remove the cluster's keys by FLUSHALL, or \
-                 give --replace",
-                options.source
-            ));
-        }
-        (begins_anew, removes) = (true, owns_all);
-        let since = Since::now();
-        while since.elapsed() < pause && goes_on() {
-            thread::sleep(PAUSE);
-        }
-        if !goes_on() {
-            return Ok(Summary { can_go_on: can_go_on(), ..Summary::default() });
-        }
-        pause = (pause * 2).min(LONGEST_PAUSE);
-    }
-}
-
-/// The servers that have the data: one, or the primaries of a Redis Cluster.
-fn sources(address: &Address, target: &Target) -> Result<Vec<Address>, Error> {
-    let mut connection = Connection::open(address, PATIENCE)?;
-    let refused = |text: &str| Error::Refused { peer: address.to_string(), text: text.into() };
-    let status = connection.text(&["RINGFORT", "STATUS"]);
-    let status = status.ok().and_then(|text| serde_json::from_str::<Status>(&text).ok());
-    if status.is_some_and(|status| status.cluster == target.cluster) {
-        return Err(refused("it is a node of the cluster that is to get the data"));
-    }
-    let info = connection.text(&["INFO", "cluster"])?;
-    if field(&info, "cluster_enabled") != Some("1") {
-        return Ok(vec![address.clone()]);
-    }
-    let BytesFrame::Array(ranges) = connection.call(&["CLUSTER", "SLOTS"])? else { return Ok(Vec::new()) };
-    let primary = |range: &BytesFrame| {
-        let BytesFrame::Array(parts) = range else { return None };
-        let Some(BytesFrame::Array(node)) = parts.get(2) else { return None };
-        let [host, BytesFrame::Integer(port), ..] = &node[..] else { return None };
-        let host = match host {
-            BytesFrame::BulkString(host) if !host.is_empty() => String::from_utf8_lossy(host).into_owned(),
-            // A node that does not know its own name is where it was asked.
-            _ => address.host.clone(),
-        };
-        Some((host, u16::try_from(*port).ok()?))
+    let import = Import {
+        options,
+        goes_on,
+        target: &target,
+        run,
+        begins_anew,
+        owns_all,
+        postponed: (options.expiry != Expiry::AtOnce).then_some(&postponed),
+        removes: Mutex::new(begins_anew && options.existing == Existing::Remove),
+        stop: AtomicBool::new(false),
     };
-    let places: BTreeSet<_> = ranges.iter().filter_map(primary).collect();
-    if places.is_empty() {
-        return Err(refused("it is a node of a Redis Cluster that has no slots yet"));
+    let ended = import.run_to_end(&notes, &mut show);
+    if options.expiry == Expiry::AfterRun
+        && let Err(error) = notes.release(&postponed)
+    {
+        let before = ended.err().map_or_else(String::new, |error| format!("{error}. Also, "));
+        return Err(format!(
+            "{before}deadlines could not be applied: {error}. Imported keys do not expire until you run the import again, or \
+             end it with --abandon"
+        ));
     }
-    Ok(places.into_iter().map(|(host, port)| address.beside(&host, port)).collect())
+    let (summary, paused) = ended?;
+    let Some(mut paused) = paused else { return Ok(Summary { can_go_on: notes.can_resume(), ..summary }) };
+    let left = paused.confirm()?;
+    notes.remove().map_err(text)?;
+    paused.keep();
+    Ok(Summary { paused: left, ..summary })
 }
 
 /// How far the import of a server is, by the cluster's note: how many bytes of its stream were applied. `None` until the
@@ -237,11 +213,13 @@ pub fn reached(options: &Options) -> Result<Option<u64>, Error> {
     Ok(note.and_then(|note| note.reached).map(|(_, offset)| offset))
 }
 
-/// Removes the note of an import that was ended without a cut-over.
+/// Ends an import that was stopped without a cut-over: releases its deadlines and removes its note.
 pub fn forget(options: &Options) -> Result<(), Error> {
-    let key = Note::key(&options.source.to_string(), &options.choice);
-    Applier::new(Target::look(&options.node)?, key, 0).remove_note()
+    ending::forget(&options.node, &options.source, &options.choice)
 }
+
+/// The summary of an import, and the paused sources if it has reached the cut-over.
+type Ended = (Summary, Option<Paused>);
 
 /// One attempt to import all sources.
 pub(super) struct Import<'a> {
@@ -254,6 +232,8 @@ pub(super) struct Import<'a> {
     pub(super) begins_anew: bool,
     /// Whether the cluster has no keys but those of this import.
     pub(super) owns_all: bool,
+    /// Holds deadlines back.
+    pub(super) postponed: Option<&'a Arc<Postponed>>,
     /// Whether the cluster's keys are to be removed before the first file is loaded.
     removes: Mutex<bool>,
     stop: AtomicBool,
@@ -279,13 +259,75 @@ impl Import<'_> {
         Ok(true)
     }
 
+    /// Whether imported hash fields may have deadlines.
+    pub(super) fn has_fields(&self) -> bool {
+        self.postponed.is_some_and(|postponed| postponed.has_fields())
+    }
+
+    /// Runs the import, and restarts it as often as necessary, until it is stopped or the cut-over is verified.
+    fn run_to_end(
+        mut self,
+        notes: &Notes<'_>,
+        show: &mut dyn FnMut(&[Arc<Progress>]),
+    ) -> Result<Ended, String> {
+        let mut pause = PAUSE;
+        loop {
+            let progress = |source: &Source| Arc::new(Progress::new(source.address.clone()));
+            let all: Vec<_> = notes.sources.iter().map(progress).collect();
+            if let Some(ended) = self.run(notes.sources, &all, show)? {
+                return self.verify(notes, ended);
+            }
+            if !self.owns_all && self.options.existing == Existing::Refuse {
+                return Err(format!(
+                    "{} cannot go on from where the last import has ended. To begin anew, remove the cluster's keys by \
+                     FLUSHALL, or give --replace",
+                    self.options.source
+                ));
+            }
+            (self.begins_anew, self.removes, self.stop) =
+                (true, Mutex::new(self.owns_all), AtomicBool::new(false));
+            let since = Since::now();
+            while since.elapsed() < pause && (self.goes_on)() {
+                thread::sleep(PAUSE);
+            }
+            if !(self.goes_on)() {
+                return Ok((Summary::default(), None));
+            }
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Compares paused sources with the cluster, and ends the pause unless they match.
+    fn verify(&self, notes: &Notes<'_>, (summary, paused): Ended) -> Result<Ended, String> {
+        let (Some(mut paused), Some(cut_over)) = (paused, self.options.cut_over) else {
+            return Ok((summary, None));
+        };
+        let allows_others = !self.owns_all && self.options.existing == Existing::Overwrite;
+        let scope = Scope { all_values: cut_over.verifies_all, allows_others };
+        let timer = paused.timer();
+        let check = || {
+            if (self.goes_on)() {
+                timer().map(drop)
+            } else {
+                Err("stopped during the comparison; the source takes writes again".into())
+            }
+        };
+        let comparison = verify::compare(&mut paused.primaries, notes, scope, &check)
+            .map_err(|error| error.to_string())?;
+        // Writes after the end of the pause would show up as differences.
+        check()?;
+        let is_complete = comparison.missing.keys.is_empty() && summary.refused.keys.is_empty();
+        let matches = comparison.different.keys.is_empty() && (is_complete || cut_over.is_partial);
+        Ok((Summary { comparison: Some(comparison), ..summary }, matches.then_some(paused)))
+    }
+
     /// Runs all sources. Returns `None` if the import has to begin anew.
     fn run(
         &self,
-        sources: &[Address],
+        sources: &[Source],
         all: &[Arc<Progress>],
         show: &mut dyn FnMut(&[Arc<Progress>]),
-    ) -> Result<Option<Summary>, String> {
+    ) -> Result<Option<Ended>, String> {
         thread::scope(|scope| {
             let followers: Vec<_> = sources
                 .iter()
@@ -313,8 +355,8 @@ impl Import<'_> {
                 let is_close = |progress: &Arc<Progress>| {
                     progress.follows.load(Relaxed) && progress.lag() <= progress.rate.load(Relaxed).max(CLOSE)
                 };
-                if let Some(pause) = self.options.cut_over.filter(|_| all.iter().all(is_close)) {
-                    moved = Some(cut_over(all, pause));
+                if let Some(cut_over) = self.options.cut_over.filter(|_| all.iter().all(is_close)) {
+                    moved = Some(cut_over.pause(all));
                     break;
                 }
             }
@@ -330,85 +372,9 @@ impl Import<'_> {
             if begins_anew {
                 return Ok(None);
             }
-            let Some(moved) = moved else { return Ok(Some(summary)) };
-            let paused = moved?;
-            for source in sources {
-                let key = Note::key(&source.to_string(), &self.options.choice);
-                let removed = Applier::new(self.target.clone(), key, self.run).remove_note();
-                removed.map_err(|error| error.to_string())?;
-            }
-            summary.paused = paused.keep()?;
-            Ok(Some(summary))
+            Ok(Some((summary, moved.transpose()?)))
         })
     }
-}
-
-/// Sources whose writes are stopped. They take writes again if the import fails.
-struct Paused {
-    connections: Vec<Connection>,
-    since: Since,
-    pause: Duration,
-}
-
-impl Paused {
-    /// Leaves the writes stopped, and returns for how long. Fails if that is over already.
-    fn keep(mut self) -> Result<Duration, String> {
-        let left = self.pause.saturating_sub(self.since.elapsed());
-        if left.is_zero() {
-            return Err(
-                "the source took writes again before the cluster had all of them: give --pause more seconds"
-                    .into(),
-            );
-        }
-        self.connections.clear();
-        Ok(left)
-    }
-}
-
-impl Drop for Paused {
-    fn drop(&mut self) {
-        for connection in &mut self.connections {
-            // One that does not answer takes writes again when the pause is over.
-            let _ = connection.call(&["CLIENT", "UNPAUSE"]);
-        }
-    }
-}
-
-/// Stops the writes at all sources, and waits until the cluster has what was written before.
-fn cut_over(all: &[Arc<Progress>], pause: Duration) -> Result<Paused, String> {
-    let mut paused = Paused { connections: Vec::new(), since: Since::now(), pause };
-    let millis = pause.as_millis().to_string();
-    for progress in all {
-        let stopped = primary(&progress.place()).and_then(|mut connection| {
-            connection.call(&["CLIENT", "PAUSE", &millis, "WRITE"])?;
-            Ok(connection)
-        });
-        paused.connections.push(stopped.map_err(|error| format!("writes cannot be stopped: {error}"))?);
-    }
-    let mut ends = Vec::new();
-    for connection in &mut paused.connections {
-        ends.push(About::ask(connection).map_err(|error| error.to_string())?.offset);
-    }
-    while all.iter().zip(&ends).any(|(progress, end)| progress.applied.load(Relaxed) < *end) {
-        if paused.since.elapsed() > LAST_WRITES.min(pause) {
-            return Err("the last writes did not arrive in time. The source takes writes again; run the import once more".into());
-        }
-        thread::sleep(PAUSE / 20);
-    }
-    Ok(paused)
-}
-
-/// Connects to a source, or to its primary if it is a replica.
-fn primary(source: &Address) -> Result<Connection, Error> {
-    let mut place = source.clone();
-    for _ in 0..STEPS {
-        let mut connection = Connection::open(&place, PATIENCE)?;
-        match About::ask(&mut connection)?.primary {
-            Some((host, port)) => place = source.beside(&host, port),
-            None => return Ok(connection),
-        }
-    }
-    Err(Error::Refused { peer: source.to_string(), text: "its primary cannot be found".into() })
 }
 
 fn note_reached(progress: &Progress) -> Result<(), Error> {

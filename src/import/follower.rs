@@ -12,13 +12,14 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::{
     Address, Connection, Error, Refused,
     applier::{Applier, Delivered, Key},
-    files,
+    deadlines, files,
     follow::{Import, PATIENCE, PAUSE, Progress, TALK},
     loader::Loader,
     note::Note,
     since::Since,
-    source::{self, About, Incoming, Start},
+    source::{self, About, Incoming, Start, has_pexpiretime},
     stream::{Batch, Special, Stream},
+    topology::{Slots, Source},
 };
 use crate::{
     dump::{foreign_type, rdb::Reader},
@@ -47,6 +48,7 @@ pub(super) struct Follower<'a> {
     import: &'a Import<'a>,
     /// Where the source may be: the present place first, then its replicas and its primary.
     places: Vec<Address>,
+    slots: Option<Slots>,
     applier: Applier,
     progress: &'a Progress,
     /// Whether this attempt has begun to load a file.
@@ -55,11 +57,12 @@ pub(super) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    pub(super) fn new(import: &'a Import<'a>, source: &Address, progress: &'a Progress) -> Self {
-        let key = Note::key(&source.to_string(), &import.options.choice);
+    pub(super) fn new(import: &'a Import<'a>, source: &Source, progress: &'a Progress) -> Self {
+        let key = Note::key(&source.address.to_string(), &import.options.choice);
         Self {
             import,
-            places: vec![source.clone()],
+            places: vec![source.address.clone()],
+            slots: source.slots.clone(),
             applier: Applier::new(import.target.clone(), key, import.run),
             progress,
             has_begun: false,
@@ -113,11 +116,12 @@ impl<'a> Follower<'a> {
             }
             (Start::File { id, offset }, None) if self.import.begins_anew && !self.has_begun => {
                 self.has_begun = true;
-                let Some(incoming) = self.load(&source, incoming)? else { return Ok(End::Stopped) };
+                let Some((incoming, db)) = self.load(&source, incoming)? else { return Ok(End::Stopped) };
                 if !self.applier.is_current()? {
                     return Err(Error::Refused { peer: source.to_string(), text: TAKEN.into() });
                 }
-                self.applier.begin_note(Some((id, offset)))?;
+                self.applier.has_fields = self.import.has_fields();
+                self.applier.write_note(Note { reached: Some((id, offset)), db, ..Note::default() })?;
                 self.follow(incoming)
             }
             _ => Ok(End::Anew),
@@ -157,8 +161,9 @@ impl<'a> Follower<'a> {
         }))
     }
 
-    /// Loads the file that the source begins with. Returns `None` if the import was told to stop.
-    fn load(&mut self, source: &Address, mut incoming: Incoming) -> Result<Option<Incoming>, Error> {
+    /// Loads the file that the source begins with. Returns the rest of the connection and the database in which the
+    /// stream continues, or `None` if the import was told to stop.
+    fn load(&mut self, source: &Address, mut incoming: Incoming) -> Result<Option<(Incoming, u64)>, Error> {
         let broken = |error| Error::Broken { peer: source.to_string(), error };
         let refused = |text: String| Error::Refused { peer: source.to_string(), text };
         let mark = incoming.begin_file().map_err(broken)?;
@@ -168,6 +173,7 @@ impl<'a> Follower<'a> {
         }
         self.applier.begin_note(None)?;
         let mut loader = Loader::new(self.import.target.clone());
+        loader.postponed = self.import.postponed.cloned();
         let (import, progress, applier) = (self.import, self.progress, &self.applier);
         let mut looked = Since::now();
         let mut tell = |expected, loader: &Loader, _| {
@@ -190,13 +196,37 @@ impl<'a> Follower<'a> {
             }
             Err(error) => return Err(refused(error.to_string())),
         }
+        let db = loader.stream_db;
         let (keys, left_out) = loader.finish().map_err(refused)?;
         self.progress.keys.store(keys, Relaxed);
         self.refused.join(left_out);
         let (rest, incoming) = reader.into_rest();
         let mut incoming = incoming.unread(rest);
         incoming.end_file(mark).map_err(broken)?;
-        Ok(Some(incoming))
+        Ok(Some((incoming, db)))
+    }
+
+    /// Resumes after an earlier run has released the deadlines. Returns `false` if the import was told to stop.
+    ///
+    /// Since the release, keys may have expired in the cluster although the source renewed them. The renewals lie between the
+    /// note's position and the source's current one, so the keys that are written in that range are copied from the source.
+    fn hold_again(&mut self, place: &Address, back: &mut source::Back) -> Result<bool, Error> {
+        let (import, note) = (self.import, self.applier.note.clone());
+        let offset = note.reached.as_ref().map_or(0, |(_, offset)| *offset);
+        let mut goes_on = || {
+            // The source disconnects a silent replica. If this fails, so does the next read of the stream.
+            let _ = back.acknowledge(offset);
+            import.goes_on()
+        };
+        if !deadlines::hold(place, import.target, &import.options.choice, note.has_fields, &mut goes_on)? {
+            return Ok(false);
+        }
+        let current = About::ask(&mut Connection::open(place, PATIENCE)?)?.offset;
+        if !self.applier.is_current()? {
+            return Err(Error::Refused { peer: place.to_string(), text: TAKEN.into() });
+        }
+        self.applier.write_note(Note { ahead: note.ahead.max(Some(current)), is_released: false, ..note })?;
+        Ok(true)
     }
 
     /// Has the cluster apply what the source sends.
@@ -204,11 +234,20 @@ impl<'a> Follower<'a> {
         let place = self.progress.place();
         let broken = |error| Error::Broken { peer: place.to_string(), error };
         let mut back = incoming.back().map_err(broken)?;
+        if self.applier.note.is_released
+            && self.import.postponed.is_some()
+            && !self.hold_again(&place, &mut back)?
+        {
+            return Ok(End::Stopped);
+        }
         let note = &self.applier.note;
         let offset = note.reached.as_ref().map_or(0, |(_, offset)| *offset);
         let choice = self.import.options.choice.clone();
         let mut stream = Stream::new(choice, offset, note.db, self.import.owns_all);
         stream.copies_until = note.ahead.unwrap_or(0);
+        stream.is_live = true;
+        stream.slots.clone_from(&self.slots);
+        stream.postponed = self.import.postponed.cloned();
         let queue = Queue { state: Mutex::new((stream, None)), changed: Condvar::new() };
         self.progress.applied.store(offset, Relaxed);
         self.progress.follows.store(true, Relaxed);
@@ -256,6 +295,7 @@ impl<'a> Follower<'a> {
                         .into();
                 return Err(Error::Refused { peer: place.to_string(), text });
             }
+            self.applier.has_fields = self.import.has_fields();
             match self.applier.deliver(&batch, &goes_on)? {
                 Delivered::Yes if batch.is_half => {}
                 Delivered::Yes => self.progress.applied.store(batch.end, Relaxed),
@@ -265,6 +305,7 @@ impl<'a> Follower<'a> {
             let uncertain = std::mem::take(&mut self.applier.uncertain);
             let mut state = lock(&queue.state);
             uncertain.into_iter().for_each(|(db, name)| state.0.copy(db, name));
+            self.progress.has_hello.fetch_or(std::mem::take(&mut state.0.has_hello), Relaxed);
         }
     }
 }
@@ -288,20 +329,19 @@ fn fetch(
         Some(known) => known,
         none => {
             let mut connection = Connection::open(place, PATIENCE)?;
-            // Redis 6.2 does not have this command.
-            let tells_deadline = connection.call(&["PEXPIRETIME", "a key"]).is_ok();
+            let tells_deadline = has_pexpiretime(&mut connection)?;
             none.insert((connection, tells_deadline))
         }
     };
     let expiry: &[u8] = if *tells_deadline { b"PEXPIRETIME" } else { b"PTTL" };
-    connection.call(&["SELECT", &db.to_string()])?;
+    connection.add(&["SELECT", &db.to_string()]);
     for command in
         [&[&b"MULTI"[..]][..], &[b"INFO", b"replication"], &[expiry, name], &[b"DUMP", name], &[b"EXEC"]]
     {
         connection.add(command);
     }
     connection.send()?;
-    for _ in 0..4 {
+    for _ in 0..5 {
         connection.answer()?;
     }
     let BytesFrame::Array(replies) = connection.answer()? else {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use ringfort_protocol::slot;
+use ringfort_protocol::{number::parse_i64, slot};
 
 use super::{
     Connection, Error, Target,
@@ -34,7 +34,7 @@ const CHUNK_KEYS: usize = 1_000;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// How long a value may be: the default of `proto-max-bulk-len`.
-const ARGUMENT_LIMIT: usize = 512 << 20;
+pub(super) const ARGUMENT_LIMIT: usize = 512 << 20;
 
 /// Connections to each node: while one waits for replicas, another one sends.
 const LANES: usize = 2;
@@ -106,6 +106,9 @@ pub(super) struct Loader {
     shared: Arc<Shared>,
     /// Makes deadlines late.
     pub(super) postponed: Option<Arc<Postponed>>,
+    /// The database in which the replication stream continues after the file. A replica forwards the stream of its primary,
+    /// so it sends no `SELECT` first.
+    pub(super) stream_db: u64,
 }
 
 impl Loader {
@@ -122,7 +125,14 @@ impl Loader {
                 lanes.push(lane.expect("the system gives a thread"));
             }
         }
-        Self { target, nodes, lanes, shared, postponed: None }
+        Self { target, nodes, lanes, shared, postponed: None, stream_db: 0 }
+    }
+
+    /// Takes an auxiliary field of the file.
+    pub(super) fn note_fact(&mut self, name: &[u8], value: &[u8]) {
+        if name == b"repl-stream-db" {
+            self.stream_db = parse_i64(value).and_then(|db| db.try_into().ok()).unwrap_or(0);
+        }
     }
 
     /// How many keys the cluster has got.

@@ -10,12 +10,18 @@
 //! ([`applier`]). So a write is applied exactly once, whichever connection or node fails in between: whoever goes on
 //! reads the note and asks the source for what follows. Commands that join keys, and what else is done with these keys, have
 //! transactions of their own ([`parts`]).
+//!
+//! Deadlines are held back while writes are replayed ([`postponed`]), and released when the import ends ([`ending`]). A
+//! cut-over pauses the sources ([`cut_over`]) and compares them with the cluster ([`verify`]).
 
 pub mod address;
 mod aof;
 mod applier;
 pub mod choice;
 mod connection;
+mod cut_over;
+mod deadlines;
+mod ending;
 pub mod files;
 pub mod follow;
 mod follower;
@@ -23,15 +29,24 @@ mod loader;
 mod note;
 mod parts;
 mod postponed;
+mod rewrite;
+mod scan;
+mod sentinel;
 mod since;
 mod source;
 mod stream;
 mod target;
+mod topology;
+mod values;
+mod verify;
 
 pub use self::{
     address::Address,
     choice::Choice,
     connection::{Connection, Error},
+    cut_over::CutOver,
+    ending::abandon,
     loader::Refused,
     target::Target,
+    verify::Comparison,
 };

@@ -5,8 +5,12 @@ use super::Choice;
 /// How the names of these keys begin.
 pub(super) const PREFIX: &str = "ringfort:import:";
 
+/// The words that follow the position if a flag is set. Earlier versions ignore them.
+const FIELDS: &str = "fields";
+const RELEASED: &str = "released";
+
 /// What the note of a source says.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Note {
     /// The run of the import that writes to the cluster. An earlier one that still lives ends when it sees another number.
     pub(super) run: u64,
@@ -16,6 +20,10 @@ pub(super) struct Note {
     pub(super) db: u64,
     /// Up to where a part of what follows was applied, too, if so.
     pub(super) ahead: Option<u64>,
+    /// Whether imported hash fields may have deadlines.
+    pub(super) has_fields: bool,
+    /// Whether the held deadlines were released, so that keys may have expired in the cluster since this position.
+    pub(super) is_released: bool,
 }
 
 impl Note {
@@ -27,12 +35,30 @@ impl Note {
         format!("{PREFIX}{source}{db}{pattern}")
     }
 
+    /// Whether `key` is the note of an import of the chosen keys, from any source.
+    pub(super) fn is_key_for(key: &[u8], choice: &Choice) -> bool {
+        let key = String::from_utf8_lossy(key);
+        let source = key.strip_prefix(PREFIX).and_then(|rest| rest.split(['/', '?']).next());
+        source.is_some_and(|source| Self::key(source, choice) == key)
+    }
+
+    /// Whether the cluster may hold deadlines of hash fields. During the full sync, the note does not record that yet.
+    pub(super) fn may_hold_fields(&self) -> bool {
+        self.has_fields || self.reached.is_none()
+    }
+
     /// What the key holds.
     pub(super) fn text(&self) -> String {
         let (id, offset) = self.reached.as_ref().map_or(("?", 0), |(id, offset)| (id, *offset));
         // Versions that do not know of such a part take this for no note, and begin anew.
         let ahead = self.ahead.map_or(String::new(), |ahead| format!("-{ahead}"));
-        format!("{} {id} {offset}{ahead} {}", self.run, self.db)
+        let mut text = format!("{} {id} {offset}{ahead} {}", self.run, self.db);
+        for (is_set, flag) in [(self.has_fields, FIELDS), (self.is_released, RELEASED)] {
+            if is_set {
+                text.extend([" ", flag]);
+            }
+        }
+        text
     }
 
     /// Reads what the key holds; `None` if that is no note.
@@ -45,7 +71,9 @@ impl Note {
             None => (reached, None),
         };
         let offset = offset.parse().ok()?;
-        Some(Self { run, reached: (id != "?").then(|| (id.to_owned(), offset)), db, ahead })
+        let has = |flag| words.clone().any(|word| word == flag);
+        let reached = (id != "?").then(|| (id.to_owned(), offset));
+        Some(Self { run, reached, db, ahead, has_fields: has(FIELDS), is_released: has(RELEASED) })
     }
 }
 
@@ -58,12 +86,13 @@ mod tests {
         for (reached, ahead) in
             [(None, None), (Some(("ab12".to_owned(), 7)), None), (Some(("ab12".to_owned(), 7)), Some(9))]
         {
-            let note = Note { run: u64::MAX, reached, db: 3, ahead };
+            let note =
+                Note { run: u64::MAX, reached, db: 3, ahead, has_fields: ahead.is_some(), is_released: true };
             assert_eq!(Note::parse(&note.text()), Some(note));
         }
         assert_eq!(
             Note::parse("5 ab12 7 3"),
-            Some(Note { run: 5, reached: Some(("ab12".to_owned(), 7)), db: 3, ahead: None })
+            Some(Note { run: 5, reached: Some(("ab12".to_owned(), 7)), db: 3, ..Note::default() })
         );
         assert_eq!(Note::parse("no note"), None);
     }

@@ -60,6 +60,15 @@ impl About {
     }
 }
 
+/// Whether a source has `PEXPIRETIME`, which Redis 6.2 lacks, and lets the user call it.
+pub(super) fn has_pexpiretime(source: &mut Connection) -> Result<bool, Error> {
+    match source.call(&["PEXPIRETIME", "a key"]) {
+        // A node of a Redis Cluster redirects only commands that it knows.
+        Err(Error::Refused { text, .. }) => Ok(text.starts_with("MOVED") || text.starts_with("ASK")),
+        reply => reply.map(|_| true),
+    }
+}
+
 /// How a source goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Start {

@@ -2,13 +2,16 @@
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
 
-use ringfort_protocol::{Args, Limits, ParseError, Parsed, Parser, Span, encode_command};
+use ringfort_protocol::{Args, Limits, ParseError, Parsed, Parser, Span, encode_command, number::parse_i64};
 
 use super::{
     Choice, Refused,
     applier::Key,
     parts::{self, Part},
     postponed::Postponed,
+    rewrite::{Rewritten, rewrite},
+    sentinel::HELLO_CHANNEL,
+    topology::Slots,
 };
 use crate::{
     commands::{self, Command, Flags, Run, full_name},
@@ -76,6 +79,8 @@ pub(super) enum Special {
         db: Option<u8>,
         /// Only those that match this.
         pattern: Vec<u8>,
+        /// Only those in these slots.
+        slots: Option<Slots>,
     },
 }
 
@@ -104,6 +109,12 @@ pub(super) struct Stream {
     is_held: bool,
     /// Whether the cluster has no keys but those of this source.
     owns_all: bool,
+    /// Whether this is a replication stream rather than a file.
+    pub(super) is_live: bool,
+    /// The slots of the source, if it is a primary of a Redis Cluster.
+    pub(super) slots: Option<Slots>,
+    /// Whether a hello message of a Sentinel has come since this was last reset.
+    pub(super) has_hello: bool,
     /// Makes deadlines late.
     pub(super) postponed: Option<Arc<Postponed>>,
     /// The cluster has a part of the writes up to this position already, so their keys are copied from the source.
@@ -137,6 +148,9 @@ impl Stream {
             rest,
             is_held,
             owns_all,
+            is_live: false,
+            slots: None,
+            has_hello: false,
             postponed: None,
             copies_until: 0,
             copied,
@@ -260,12 +274,22 @@ impl Stream {
                 self.end_transaction();
                 return true;
             }
-            b"flushall" | b"flushdb" => return self.flush(*name == *b"flushall", bytes),
+            b"flushall" | b"flushdb" => return self.flush(*name == *b"flushall", self.slots.clone(), bytes),
+            b"cluster" if args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"flushslot")) => {
+                let slot = args.get(2).and_then(parse_i64).and_then(|slot| u16::try_from(slot).ok());
+                return slot.is_none_or(|slot| self.flush(true, Some(Slots(vec![slot..=slot])), bytes));
+            }
+            b"publish" if args.get(1) == Some(HELLO_CHANNEL.as_bytes()) => {
+                self.has_hello = true;
+                return true;
+            }
             _ => {}
         }
         if self.offset < self.copies_until {
             match commands::resolve(args) {
                 Ok(command) if is_alone(command) => return self.alone(bytes, Special::Alone),
+                // SORT reads keys that it does not name, but writes only those that it names.
+                Ok(command) if matches!(command.run, Run::External(_)) => self.copy_keys(args),
                 Ok(command) if parts::hides_keys(command) => return self.alone(bytes, Special::Unclear),
                 _ => self.copy_keys(args),
             }
@@ -290,7 +314,17 @@ impl Stream {
                 if !self.fits(Kinds { joining: joins.into(), other: !joins, hiding: hides }) {
                     return false;
                 }
-                self.data(command, args, bytes);
+                match rewrite(&name, args, self.is_live) {
+                    Rewritten::Unchanged => self.data(command, args, bytes, bytes.len()),
+                    Rewritten::Replaced { command: other, then } => {
+                        let count = self.batch.count;
+                        self.data(command, args, &other, bytes.len());
+                        if let Some(then) = then.filter(|_| self.batch.count > count) {
+                            self.push(&then);
+                        }
+                    }
+                    Rewritten::Skipped => {}
+                }
             }
         }
         true
@@ -331,38 +365,42 @@ impl Stream {
         true
     }
 
-    fn flush(&mut self, all: bool, bytes: &[u8]) -> bool {
+    /// Empties the selected database or `all`, but only `slots` if the source has no others.
+    fn flush(&mut self, all: bool, slots: Option<Slots>, bytes: &[u8]) -> bool {
         if !all && (!self.choice.has_db(self.db) || self.db >= DATABASES.into()) {
             return true;
         }
-        let db = self.choice.db.or(Some(self.db as u8).filter(|_| !all));
-        let is_gone = |(other, _): &Key| db.is_none_or(|db| db == *other);
         if !self.owns_all {
             return self.alone(bytes, Special::Flushed);
         }
-        if self.choice.pattern.is_some() || (all && self.choice.db.is_some()) {
-            return self.alone(
-                bytes,
-                Special::Clear { db, pattern: self.choice.pattern.clone().unwrap_or(b"*".to_vec()) },
-            );
-        }
-        if !self.fits(Kinds { joining: 0, other: true, hiding: true }) {
+        let db = self.choice.db.or(Some(self.db as u8).filter(|_| !all));
+        if self.choice.pattern.is_some() || slots.is_some() || (all && self.choice.db.is_some()) {
+            let pattern = self.choice.pattern.clone().unwrap_or(b"*".to_vec());
+            if !self.alone(bytes, Special::Clear { db, pattern, slots: slots.clone() }) {
+                return false;
+            }
+        } else if self.fits(Kinds { joining: 0, other: true, hiding: true }) {
+            self.push(bytes);
+        } else {
             return false;
         }
+        // The flush removes the copies, so later writes to these keys count again.
+        let is_gone = |(other, name): &Key| {
+            db.is_none_or(|db| db == *other) && slots.as_ref().is_none_or(|slots| slots.has_key(name))
+        };
         self.wanted.retain(|key| !is_gone(key));
         self.copied.retain(|key, _| !is_gone(key));
-        self.push(bytes);
         true
     }
 
-    /// Adds a command on keys, as far as these are chosen.
-    fn data(&mut self, command: &'static Command, args: Args<'_>, bytes: &[u8]) {
+    /// Adds a command on keys, as far as these are chosen. It takes `len` bytes of the source's stream.
+    fn data(&mut self, command: &'static Command, args: Args<'_>, bytes: &[u8], len: usize) {
         let db = self.db as u8;
         let leaves_db = self.choice.db.is_some() && reaches_other_databases(command, args);
         if self.choice.pattern.is_none() && self.copied.is_empty() && !leaves_db {
             return self.push_replayed(args, bytes);
         }
-        let end = self.offset + bytes.len() as u64;
+        let end = self.offset + len as u64;
         let names: Vec<&[u8]> = command.names(args).collect();
         let is_taken: Vec<bool> =
             names.iter().map(|name| self.choice.has_name(name) && !self.is_copied(db, name, end)).collect();
@@ -635,7 +673,7 @@ mod tests {
         assert_eq!(stream.wanted, [(3, b"user:4".to_vec())]);
         stream.next_wanted().unwrap();
         let found = batches(&mut stream, &commands[8..]);
-        let clear = Special::Clear { db: Some(3), pattern: b"user:*".to_vec() };
+        let clear = Special::Clear { db: Some(3), pattern: b"user:*".to_vec(), slots: None };
         assert_eq!(found, [(lines(&["SELECT 3", "FLUSHALL"]), Some(clear))]);
     }
 

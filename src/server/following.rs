@@ -17,7 +17,7 @@ use crate::{
     commands::connection::login_of_nodes,
     import::{
         Address, Choice,
-        follow::{self, Existing, Options, Progress},
+        follow::{self, Existing, Expiry, Options, Progress},
     },
     node::{Node, SourceState},
     tls::{Check, Trust},
@@ -92,6 +92,7 @@ fn options(node: &Node, own: &Own) -> Option<Options> {
         },
         choice: Choice::default(),
         existing: Existing::Remove,
+        expiry: if node.topology.load().is_upgrading() { Expiry::AtOnce } else { Expiry::AfterForget },
         cut_over: None,
     })
 }
@@ -108,7 +109,8 @@ fn work(node: &Node, council: &Council, own: &Own, options: &Options) -> Duratio
             for refused in summary.refused.keys {
                 tracing::warn!(refused, "the cluster cannot have what another server has");
             }
-            LOOK
+            // After REPLICAOF NO ONE, the deadlines are released without delay.
+            Duration::ZERO
         }
         Err(error) => {
             tracing::warn!(source = %options.source, %error, "the cluster cannot follow this server; trying again");

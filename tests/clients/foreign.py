@@ -30,6 +30,36 @@ def servers() -> list[str]:
     return ["redis-server", *map(str, sorted(ROOT.glob(".venv/servers/*")))]
 
 
+def newest(name: str = "redis") -> str:
+    """The newest Redis or Valkey that is there."""
+    return next((path for path in servers() if path.endswith(f"/{name}")), "redis-server")
+
+
+class SentinelNode(Node):
+    """A process of Redis Sentinel."""
+
+    def command(self, executable: str) -> list[str]:
+        host, port = self.address
+        return [executable, str(self.data / "sentinel.conf"), "--sentinel", "--bind", host, "--port", str(port)]
+
+
+@contextlib.contextmanager
+def sentinel(primary: Node) -> Iterator[SentinelNode]:
+    """A Sentinel that monitors `primary`."""
+    port, guard = free_port()
+    with guard, tempfile.TemporaryDirectory(prefix="ringfort-") as directory:
+        node = SentinelNode(pathlib.Path(directory) / "0", "127.0.0.1", port)
+        node.data.mkdir()
+        host, primary_port = primary.address
+        (node.data / "sentinel.conf").write_text(f"dir {node.data}\nsentinel monitor old {host} {primary_port} 1\n")
+        try:
+            node.run("redis-server")
+            node.until_answers()
+            yield node
+        finally:
+            node.close()
+
+
 @contextlib.contextmanager
 def running(
     executable: str = "redis-server", arguments: Sequence[str] = (), password: str | None = None
@@ -126,10 +156,12 @@ def value(connection: Connection, name: bytes, kind: str, with_field_deadlines: 
     raise AssertionError(f"{name!r} is a {kind}")
 
 
-def contents(connection: Connection, with_field_deadlines: bool = True) -> dict[tuple[int, bytes], Any]:
+def contents(
+    connection: Connection, with_field_deadlines: bool = True, databases: int = DATABASES
+) -> dict[tuple[int, bytes], Any]:
     """All that a server has: for each key its type, value and deadline."""
     found = {}
-    for db in range(DATABASES):
+    for db in range(databases):
         assert connection("SELECT", db) == "OK"
         names: set[bytes] = set()
         cursor: Any = b"0"

@@ -11,10 +11,10 @@ import time
 
 import pytest
 
-from foreign import assert_equal, contents, fill, running, servers
+from foreign import assert_equal, contents, fill, newest, running, servers
+from importing import SECONDS, follows
 from nodes import Cluster, Connection, ErrorReply, binary
 
-SECONDS = 120
 # The pace of an application, after each pipeline. Many of its commands join keys, which takes several steps here.
 PAUSE_SECONDS = 0.04
 
@@ -84,7 +84,7 @@ def test_a_busy_server_is_moved_whole(empty, executable):
     with running(executable) as source, source.connect() as there, node.connect() as here:
         fill(there)
         application = Application(source.address)
-        done = ringfort("import", f"redis://{source.name}", "--node", node.name, "--cut-over")
+        done = ringfort("import", f"redis://{source.name}", "--node", node.name, "--cut-over", "--verify")
         assert done.returncode == 0, done.stdout + done.stderr
         assert "could not be" not in done.stdout, done.stdout
         assert application.count > 0
@@ -95,11 +95,6 @@ def test_a_busy_server_is_moved_whole(empty, executable):
         assert here("FUNCTION", "FLUSH") == "OK"
 
 
-def newest_redis():
-    """The newest redis-server that is there. It has types that are not ours, or none if it is old."""
-    return next((path for path in servers() if path.endswith("/redis")), "redis-server")
-
-
 def test_keys_of_other_types_are_named_once_and_not_left_with_old_values(empty):
     """Also when the import is stopped in order, as one does to choose the moment of the cut-over."""
     node = empty.cluster.nodes[0]
@@ -108,7 +103,7 @@ def test_keys_of_other_types_are_named_once_and_not_left_with_old_values(empty):
     def known(reply):
         return [] if isinstance(reply, ErrorReply) else [reply]
 
-    with running(newest_redis()) as source, source.connect() as there, node.connect() as here:
+    with running(newest()) as source, source.connect() as there, node.connect() as here:
         there("MSET", "text", 1, "changed", 2)
         expected = [name for name, command in (("array", array), ("vectors", vectors)) if known(there(*command))]
         command = [binary(), "import", source.name, "--node", node.name]
@@ -125,8 +120,12 @@ def test_keys_of_other_types_are_named_once_and_not_left_with_old_values(empty):
         expected = ["changed"] if known(there("ARSET", "changed", 0, "a")) else []
         there.pipeline([("ARSET", "changed", 1, number) for number in range(100)])
         done = ringfort("import", source.name, "--node", node.name, "--cut-over")
-        assert done.returncode == 0, done.stderr
         assert named(done.stdout) == expected
+        if expected:
+            assert done.returncode == 1 and "--partial" in done.stderr, done.stderr
+            done = ringfort("import", source.name, "--node", node.name, "--cut-over", "--partial")
+            assert "has everything" not in done.stdout and "changed: missing" in done.stdout
+        assert done.returncode == 0, done.stderr
         assert here("MGET", "text", "changed") == [b"1", None]
 
 
@@ -169,8 +168,8 @@ def test_a_full_cluster_evicts_while_keys_come_or_the_error_names_the_settings()
         assert done.returncode == 1 and "'maxmemory'" in done.stderr and "maxmemory-policy" in done.stderr, done.stderr
         assert here("CONFIG", "SET", "maxmemory-policy", "allkeys-lru") == "OK"
         assert here("FLUSHALL") == "OK"
-        done = ringfort(*arguments)
-        assert done.returncode == 0, done.stderr
+        done = ringfort(*arguments, "--partial")
+        assert done.returncode == 0 and "Missing keys" in done.stdout, done.stderr
         assert 0 < here("DBSIZE") < 18_000
 
 
@@ -359,18 +358,6 @@ def has_a_part(here):
     here("MULTI")
     here("SET", key, b"%s %s %s-%d %s" % (run, history, offset, int(offset) + 5_000, db))
     return here("EXEC") == ["OK"]
-
-
-def follows(cluster, there):
-    """Waits until the import has applied what the source has now."""
-    wanted = int(there("INFO", "replication").split(b"master_repl_offset:")[1].split()[0])
-
-    def is_there():
-        info = there("INFO", "replication").decode()
-        offsets = [line.split("offset=")[1].split(",")[0] for line in info.splitlines() if "state=online" in line]
-        return any(int(offset) >= wanted for offset in offsets)
-
-    cluster.until("the import has caught up", is_there, seconds=60)
 
 
 def test_a_cluster_that_no_longer_follows_keeps_its_keys(empty):

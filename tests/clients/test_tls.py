@@ -198,10 +198,11 @@ def test_an_import_speaks_tls_on_both_sides(secure, certificates):
         connection.pipeline([("SET", f"imported:{number}", "v" * number * 50) for number in range(1_000)])
         trusted = ["--cacert", certificates / "ca.crt"]
         own = ["--cert", certificates / "client.crt", "--key", certificates / "client.key"]
-        command = [binary(), "import", f"rediss://127.0.0.1:{port}", "--cut-over", "--pause", "1", "--replace"]
+        command = [binary(), "import", f"rediss://127.0.0.1:{port}", "--cut-over", "--replace"]
         target = ["--node", f"127.0.0.1:{node.address[1] + TLS}", "--tls"]
         done = subprocess.run([*command, *target, *trusted, *own], capture_output=True, text=True, timeout=PATIENCE)
         assert done.returncode == 0, done.stderr
+        assert connection("CLIENT", "UNPAUSE") == "OK"
         with node.connect() as connection:
             lengths = connection.pipeline([("STRLEN", f"imported:{number}") for number in range(1_000)])
             assert lengths == [number * 50 for number in range(1_000)]

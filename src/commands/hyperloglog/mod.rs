@@ -24,9 +24,19 @@ use self::{
     value::{CARDINALITY, KNOWN, STALE, Sketch},
 };
 use super::{Command, CommandError, Cx, Done, Flags, Group, KeyFlags, KeySpec, Run};
-use crate::store::{Edit, Key};
+use crate::store::{Edit, Key, Value};
 
 pub(super) const COMMANDS: &[Command] = &[PFADD, PFCOUNT, debug::PFDEBUG, PFMERGE, debug::PFSELFTEST];
+
+/// Whether two strings are valid sketches with equal registers. Their encodings and cached cardinalities may differ.
+pub(crate) fn have_same_registers(one: &[u8], other: &[u8]) -> bool {
+    let registers = |bytes| {
+        let mut registers = [0; REGISTERS];
+        Sketch::of(Some(Value::Str(bytes))).ok()??.merge_into(&mut registers).ok()?;
+        Some(registers)
+    };
+    registers(one).is_some_and(|one| Some(one) == registers(other))
+}
 
 /// The registers of the sketch are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

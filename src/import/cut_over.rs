@@ -1,0 +1,145 @@
+//! Pauses writes at the sources and waits until the cluster has applied the last ones.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use super::{
+    Connection, Error,
+    follow::{PAUSE, Progress},
+    sentinel,
+    since::Since,
+    source::About,
+    topology::{Source, primary},
+};
+
+/// How long the last writes may take to arrive once the sources are paused.
+const LAST_WRITES: Duration = Duration::from_secs(30);
+
+/// How an import ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CutOver {
+    /// How long writes are paused at the source.
+    pub pause: Duration,
+    /// Whether to compare every value rather than a sample.
+    pub verifies_all: bool,
+    /// Whether the cut-over succeeds although the cluster lacks some keys.
+    pub is_partial: bool,
+    /// Whether to pause a source that Sentinel monitors.
+    pub allows_sentinel: bool,
+}
+
+impl CutOver {
+    /// Fails if Sentinel is known to monitor a source, so that the user learns it before the full sync. A source that does not
+    /// answer now is checked again before the pause.
+    pub(super) fn check_early(self, sources: &[Source]) -> Result<(), String> {
+        for source in sources.iter().filter(|_| !self.allows_sentinel) {
+            if let Ok(mut primary) = primary(&source.address)
+                && matches!(sentinel::monitors(&mut primary), Ok(Some(true)))
+            {
+                return Err(sentinel::refusal(primary.peer()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Pauses writes at all sources, and waits until the cluster has the earlier ones.
+    pub(super) fn pause(self, all: &[Arc<Progress>]) -> Result<Paused, String> {
+        let failed = |error: Error| format!("writes cannot be stopped: {error}");
+        let primaries: Result<Vec<_>, _> = all.iter().map(|progress| primary(&progress.place())).collect();
+        let mut primaries = primaries.map_err(failed)?;
+        if !self.allows_sentinel
+            && let Some(server) = monitored(&mut primaries, all).map_err(failed)?
+        {
+            return Err(sentinel::refusal(&server));
+        }
+        let mut paused = Paused { primaries: Vec::new(), since: Since::now(), pause: self.pause };
+        let millis = self.pause.as_millis().to_string();
+        for mut primary in primaries {
+            primary.call(&["CLIENT", "PAUSE", &millis, "WRITE"]).map_err(failed)?;
+            paused.primaries.push(primary);
+        }
+        let mut ends = Vec::new();
+        for primary in &mut paused.primaries {
+            ends.push(About::ask(primary).map_err(|error| error.to_string())?.offset);
+        }
+        while all.iter().zip(&ends).any(|(progress, end)| progress.applied.load(Relaxed) < *end) {
+            if paused.since.elapsed() > LAST_WRITES.min(self.pause) {
+                return Err("the last writes did not arrive in time. The source takes writes again; run the import once more".into());
+            }
+            thread::sleep(PAUSE / 20);
+        }
+        Ok(paused)
+    }
+}
+
+/// Returns the address of a primary that Sentinel monitors. If a primary does not allow the question, watches the
+/// replication streams for hello messages.
+fn monitored(primaries: &mut [Connection], all: &[Arc<Progress>]) -> Result<Option<String>, Error> {
+    let mut is_certain = true;
+    for primary in primaries.iter_mut() {
+        match sentinel::monitors(primary)? {
+            Some(true) => return Ok(Some(primary.peer().to_owned())),
+            Some(false) => {}
+            None => is_certain = false,
+        }
+    }
+    if is_certain {
+        return Ok(None);
+    }
+    all.iter().for_each(|progress| progress.has_hello.store(false, Relaxed));
+    thread::sleep(sentinel::HELLO_WAIT);
+    let found = primaries.iter().zip(all).find(|(_, progress)| progress.has_hello.load(Relaxed));
+    Ok(found.map(|(primary, _)| primary.peer().to_owned()))
+}
+
+/// Sources whose writes are paused. Dropping this ends the pause.
+pub(super) struct Paused {
+    /// A connection to the primary of each source.
+    pub(super) primaries: Vec<Connection>,
+    since: Since,
+    pause: Duration,
+}
+
+impl Paused {
+    /// Returns a function that reports how much of the pause is left, and fails once it is over.
+    pub(super) fn timer(&self) -> impl Fn() -> Result<Duration, String> + use<> {
+        let (since, pause) = (self.since, self.pause);
+        move || {
+            Some(pause.saturating_sub(since.elapsed())).filter(|left| !left.is_zero()).ok_or_else(|| {
+                "the source took writes again before the cut-over was complete: give --pause more seconds"
+                    .into()
+            })
+        }
+    }
+
+    /// Returns how much of the pause is left. Fails if it is over, or if a source has failed over in the meantime.
+    pub(super) fn confirm(&mut self) -> Result<Duration, String> {
+        for primary in &mut self.primaries {
+            if About::ask(primary).map_err(|error| error.to_string())?.primary.is_some() {
+                return Err(format!(
+                    "{} failed over during the cut-over: run the import again",
+                    primary.peer()
+                ));
+            }
+        }
+        self.timer()()
+    }
+
+    /// Leaves the writes paused.
+    pub(super) fn keep(mut self) {
+        self.primaries.clear();
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        for primary in &mut self.primaries {
+            // A source that does not get this takes writes again when the pause is over. A failed comparison may have left
+            // replies unread, so any reply will do.
+            let _ = primary.call(&["CLIENT", "UNPAUSE"]);
+        }
+    }
+}
