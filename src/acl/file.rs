@@ -1,4 +1,4 @@
-//! Users in a file: one line `user NAME RULES` for each.
+//! Users in a file: one line `user NAME RULES` for each. A line that begins with `#` is a comment.
 
 use super::user::{Defaults, User, join_selectors};
 
@@ -17,7 +17,7 @@ pub(super) fn read(
     let (mut users, mut errors) = (Vec::<User>::new(), Vec::new());
     for (number, line) in (1..).zip(text.lines()) {
         let mut words = line.split_ascii_whitespace();
-        let Some(first) = words.next() else { continue };
+        let Some(first) = words.next().filter(|first| !first.starts_with('#')) else { continue };
         let (true, Some(name)) = (first == "user", words.next()) else {
             errors.push(format!("{path}:{number} should start with user keyword followed by the username."));
             continue;

@@ -364,8 +364,8 @@ fn a_file_replaces_all_users_or_none() {
     assert_eq!(
         error,
         "WARNING: Duplicate user 'a' found on line 2. f:3: Syntax error. f:4 should start with user keyword followed by the \
-         username. f:5: Unmatched parenthesis in selector definition. f:6 should start with user keyword followed by the \
-         username. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+         username. f:5: Unmatched parenthesis in selector definition. \
+         WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
     );
     assert_eq!(list(&sources), users);
 }

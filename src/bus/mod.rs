@@ -132,7 +132,7 @@ impl Bus {
             return Ok(Connection::Plain(socket));
         }
         let config = self.identity.for_nodes().ok_or(io::ErrorKind::NotConnected)?.connects;
-        // The name is not looked at: see the module `tls::any_server`.
+        // The name is not looked at: see the module `tls::verifier`.
         let name = socket.peer_addr()?.ip().into();
         match tls::Stream::connect(socket, config, name).await {
             Ok(stream) => Ok(Connection::Tls(Box::new(stream))),

@@ -1,6 +1,6 @@
 //! A client of one node, for the command line: a command, a reply.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use super::tls::TlsArgs;
 use crate::{
@@ -46,6 +46,10 @@ impl Client {
         match Connection::open(address, LIMIT) {
             Ok(connection) => Ok(Self(connection)),
             Err(Error::Refused { text, .. }) => Err(text),
+            // Something answers there, but in another protocol.
+            Err(Error::Broken { peer, error }) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(format!("{peer}: {error}"))
+            }
             Err(error) => Err(format!("cannot reach {error}; is a node running there? name one by --node")),
         }
     }

@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 mod doctor;
 mod events;
+mod flags;
 mod generate;
 mod import;
 mod loss;
@@ -17,6 +18,7 @@ mod server;
 mod tls;
 mod transfer;
 mod usage;
+mod variables;
 
 use std::process::ExitCode;
 
@@ -50,7 +52,7 @@ enum Command {
 
 /// Runs what the command line asks for.
 pub fn run() -> ExitCode {
-    let result = match Cli::parse().command {
+    let result = match Cli::parse_from(flags::joined(std::env::args_os())).command {
         Command::Server(args) => server::run(&args),
         Command::Cert(args) => cert::run(&args),
         Command::Cluster(args) => cluster::run(&args),

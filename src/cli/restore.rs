@@ -14,7 +14,7 @@ use crate::{
 pub(super) struct Args {
     /// An RDB or append-only file, or a directory of files that belong together
     path: PathBuf,
-    /// Takes from damaged files what comes before the damage
+    /// Accepts that keys or commands are skipped, and takes from damaged files what comes before the damage
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
@@ -43,7 +43,10 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     args.target.note(&format!("{} keys were restored from {}", summary.keys, args.path.display()));
     transfer::report(&summary);
     match &summary.damaged[..] {
-        [] => Ok(()),
+        [] if args.partial || summary.refused.keys.is_empty() => Ok(()),
+        [] => {
+            Err("some keys or commands were skipped; all others were restored. --partial accepts that".into())
+        }
         damaged => Err(format!("not all of it could be read:\n{}", damaged.join("\n"))),
     }
 }

@@ -8,9 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use super::{
+    flags::Others,
+    variables::{Variables, is_service_link},
+};
 use crate::{
     config::{
-        Refused, Settings,
+        Followed, Refused, Settings,
         file::{self, Line},
     },
     env::{files, process::Process},
@@ -28,11 +32,18 @@ const MIB: u64 = 1 << 20;
 const FOUNDING: &str = "Founding a cluster (ignored when joining one)";
 const NODE: &str = "Node";
 
+const OTHER_SETTINGS: &str = "Every other setting is a flag and a variable, too: --save 60 1000, RINGFORT_SAVE='60 1000'. \
+    `ringfort generate DIRECTORY` writes a file that lists all settings.";
+
+/// The save points of Redis when its file has no `save` line.
+const REDIS_SAVE: &str = "3600 1 300 100 60 10000";
+
 /// Declares the options, each by the name of its directive, and how to list those that were given.
 macro_rules! options {
     ($($(#[doc = $doc:literal])* [$heading:expr] $directive:literal $field:ident $variable:literal $($attribute:ident)?;)*) => {
         /// Options of a node.
         #[derive(Debug, Default, clap::Args)]
+        #[command(args_override_self = true, after_help = OTHER_SETTINGS)]
         pub(super) struct Args {
             /// Configuration file, as with --config FILE
             file: Option<PathBuf>,
@@ -45,9 +56,14 @@ macro_rules! options {
                     help_heading = $heading $(, $attribute)?)]
                 $field: Option<String>,
             )*
+            #[command(flatten)]
+            others: Others,
         }
 
         impl Args {
+            /// The variables that clap reads.
+            const VARIABLES: &[&str] = &[$($variable),*];
+
             /// What was given: name, variable of the environment, value.
             fn given(&self) -> impl Iterator<Item = (&'static str, &'static str, &str)> {
                 let all = [$(($directive, $variable, self.$field.as_deref())),*];
@@ -121,7 +137,7 @@ options! {
     [NODE] "maxmemory" maxmemory "RINGFORT_MAXMEMORY";
     /// Which keys are evicted when memory is short, as in allkeys-lru or volatile-ttl [default: noeviction]
     [NODE] "maxmemory-policy" maxmemory_policy "RINGFORT_MAXMEMORY_POLICY";
-    /// How much is logged: debug, verbose, notice or warning [default: notice]
+    /// How much is logged: debug, verbose, notice, warning or nothing [default: notice]
     [NODE] "loglevel" loglevel "RINGFORT_LOGLEVEL";
     /// Level of the log, or one per module: error, warn, info, debug, trace, or as in info,ringfort::net=debug
     [NODE] "log" log "RINGFORT_LOG";
@@ -142,12 +158,19 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
         Some(path) => read(path, &mut settings)?,
         None => Vec::new(),
     };
-    set(args, &mut settings)?;
+    let variables = Variables::of(std::env::vars_os())?;
+    let ignored = set(args, &variables, &mut settings)?;
     let filter = if settings.log.is_empty() { settings.loglevel.filter() } else { &settings.log };
     log::init(filter, settings.log_format).map_err(|error| error.to_string())?;
     if let Some(path) = config {
         warn_of_lines(path, &passed_over);
+        note_missing_save(path, &passed_over, &settings);
     }
+    for (option, instead) in ignored {
+        tracing::warn!("{option}: {}", instead.unwrap_or("this setting of Redis has no effect here"));
+    }
+    variables.warn_of_unknown();
+    warn_of_redis_data(&passed_over, &settings);
     if let Some(doubt) = doubt(settings.maxmemory, Process::now().memory_limit) {
         tracing::warn!(maxmemory = settings.maxmemory, "{doubt}");
     }
@@ -171,7 +194,7 @@ fn config_file(args: &Args, variable: Option<OsString>) -> Result<Option<&Path>,
 /// Logs which lines of a file are not followed.
 fn warn_of_lines(path: &Path, lines: &[Line]) {
     let file = path.display();
-    for Line { line, name, value, instead } in lines {
+    for Line { line, name, value, instead, .. } in lines {
         if let Some(instead) = instead {
             tracing::warn!(%file, line, "{name} {value}: {instead}");
         }
@@ -181,6 +204,41 @@ fn warn_of_lines(path: &Path, lines: &[Line]) {
     if !others.is_empty() {
         let lines = others.join(", ");
         tracing::warn!(%file, lines, "directives of Redis that mean nothing here were passed over");
+    }
+}
+
+/// Logs that a file without a `save` line means no snapshots, since it means the opposite to Redis. That is a warning if
+/// the file was written for Redis.
+fn note_missing_save(path: &Path, passed_over: &[Line], settings: &Settings) {
+    if settings.given.contains(&"save") {
+        return;
+    }
+    let file = path.display();
+    let text = format!(
+        "the file has no save line, so no snapshots are saved unless CONFIG SET save asks for them. Redis saves by default: \
+         add `save {REDIS_SAVE}` for the same, or `save \"\"` for none"
+    );
+    if passed_over.is_empty() {
+        tracing::info!(%file, "{text}");
+    } else {
+        tracing::warn!(%file, "{text}");
+    }
+}
+
+/// Logs the files in the data directory that Redis would load at start.
+fn warn_of_redis_data(passed_over: &[Line], settings: &Settings) {
+    let defaults = [
+        ("dbfilename", "dump.rdb"),
+        ("appenddirname", "appendonlydir"),
+        ("appendfilename", "appendonly.aof"),
+    ];
+    for (directive, default) in defaults {
+        let line = passed_over.iter().rfind(|line| line.name.eq_ignore_ascii_case(directive));
+        let name = line.map(|line| line.value.as_str()).filter(|name| !name.is_empty()).unwrap_or(default);
+        let path = Path::new(&settings.data_dir).join(name);
+        if path.exists() {
+            tracing::warn!(file = %path.display(), "data of Redis is not loaded at start: load it with `ringfort restore`");
+        }
     }
 }
 
@@ -207,18 +265,52 @@ fn read(path: &Path, settings: &mut Settings) -> Result<Vec<Line>, String> {
     file::apply(&text, settings).map_err(|error| format!("{path_name}, {error}"))
 }
 
-/// Applies the options of the command line and the environment.
-fn set(args: &Args, settings: &mut Settings) -> Result<(), String> {
-    for (name, variable, value) in args.given() {
-        settings.set_at_start(name, value).map_err(|refused| {
-            let why = match refused {
-                Refused::Bad { why, .. } => why,
-                Refused::Unknown(_) => "there is no such directive".into(),
-            };
-            format!("--{name} {value} (or {variable}): {why}")
-        })?;
+/// Applies the environment, then the command line. Returns the options that are ignored, each with what happens instead.
+fn set(
+    args: &Args,
+    variables: &Variables,
+    settings: &mut Settings,
+) -> Result<Vec<(String, Option<&'static str>)>, String> {
+    let shown = |name: &str, value: &str| {
+        if is_secret(name) { "...".into() } else { value.escape_debug().to_string() }
+    };
+    let mut options = Vec::new();
+    for (name, variable, value) in &variables.settings {
+        if !Args::VARIABLES.contains(&variable.as_str()) {
+            options.push((*name, value.clone(), format!("{variable}={}", shown(name, value))));
+        }
     }
-    Ok(())
+    for (name, variable, value) in args.given() {
+        let is_of_environment = || std::env::var_os(variable).is_some_and(|set| set == value);
+        if !(is_service_link(variable, value) && is_of_environment()) {
+            options.push((
+                name,
+                value.to_owned(),
+                format!("--{name} {} (or {variable})", shown(name, value)),
+            ));
+        }
+    }
+    // As in a file, several save points count together until an empty one.
+    let mut saves = String::new();
+    for (name, value) in &args.others.0 {
+        let option = format!("--{name} {}", shown(name, value));
+        if *name == "save" {
+            saves = if value.is_empty() { String::new() } else { format!("{saves} {value}") };
+            options.push((name, saves.trim_start().to_owned(), option));
+        } else {
+            options.push((name, value.clone(), option));
+        }
+    }
+    let mut ignored = Vec::new();
+    for (name, value, option) in options {
+        match settings.follow(name, &value) {
+            Ok(Followed::Yes) => {}
+            Ok(Followed::No { instead }) => ignored.push((option, instead)),
+            Err(Refused::Bad { why, .. }) => return Err(format!("{option}: {why}")),
+            Err(Refused::Unknown(_)) => return Err(format!("{option}: there is no such directive")),
+        }
+    }
+    Ok(ignored)
 }
 
 /// What the node is started with, by its settings and the file that they are from.
@@ -276,16 +368,16 @@ mod tests {
     fn settings(text: &str, args: &Args) -> Settings {
         let mut settings = Settings::default();
         file::apply(text, &mut settings).unwrap();
-        set(args, &mut settings).unwrap();
+        set(args, &Variables::default(), &mut settings).unwrap();
         settings
     }
 
     #[test]
     fn each_option_is_a_directive_and_tells_its_default() {
         let command = Args::augment_args(Command::new("server"));
-        for option in
-            command.get_arguments().filter(|option| option.get_id() != "config" && option.get_id() != "file")
-        {
+        for option in command.get_arguments().filter(|option| {
+            option.get_id() != "config" && option.get_id() != "file" && !option.is_hide_set()
+        }) {
             let name = option.get_long().unwrap();
             let directive = find(name).unwrap_or_else(|| panic!("{name} is no directive"));
             let help = option.get_help().unwrap().to_string();
@@ -318,7 +410,7 @@ mod tests {
     fn a_bad_option_is_told_with_its_names() {
         let args = Args { shards: Some("100".into()), ..Args::default() };
         assert_eq!(
-            set(&args, &mut Settings::default()).unwrap_err(),
+            set(&args, &Variables::default(), &mut Settings::default()).unwrap_err(),
             "--shards 100 (or RINGFORT_SHARDS): argument must be a power of two"
         );
     }

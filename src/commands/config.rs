@@ -7,12 +7,7 @@ use super::{
     server::ADMIN,
     session::{Later, SessionCx},
 };
-use crate::{
-    clients::PortKind,
-    config::{Plan, matching},
-    log,
-    node::Node,
-};
+use crate::{clients::PortKind, config::Plan, log, node::Node};
 
 pub(super) const COMMANDS: &[Command] = &[CONFIG];
 
@@ -58,11 +53,11 @@ const HELP: &[&str] = &[
 
 fn get(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let settings = cx.node.config.load();
-    let found = matching(args.iter().skip(2));
+    let found = settings.get(args.iter().skip(2));
     cx.out.map(found.len());
-    for (name, directive) in found {
+    for (name, value) in found {
         cx.out.bulk(name.as_bytes());
-        cx.out.bulk((directive.print)(&settings).as_bytes());
+        cx.out.bulk(value.as_bytes());
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! The table of directives: the one place that knows each by name.
 //!
 //! Most have a field of [`Settings`]. Others have one value only, since the matter is settled here (there are 16
-//! databases, nothing is written to disk unasked): clients and tools ask for them, and `CONFIG SET` takes that value
-//! and no other.
+//! databases, nothing is written to disk unasked): clients and tools ask for them, and `CONFIG SET` takes another value
+//! only where that [has no effect](super::redis).
 
 use std::sync::{Arc, OnceLock};
 

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Refused, Settings,
+    Followed, Refused, Settings,
     directives::{DIRECTIVES, Directive, find},
-    maxmemory, redis,
+    maxmemory, words,
 };
 
 /// The line above what `CONFIG REWRITE` adds at the end.
@@ -38,6 +38,8 @@ pub struct Line {
     pub value: String,
     /// What happens instead, where it asks for something that is not here.
     pub instead: Option<&'static str>,
+    /// Whether a word after the first value begins with `#`.
+    has_hash: bool,
 }
 
 /// Directives whose value is a secret, or has one in it.
@@ -58,6 +60,11 @@ pub fn is_secret(name: &str) -> bool {
 }
 
 impl Line {
+    /// Whether a comment follows the value. It would become a part of the value, such as a password; Redis refuses it, too.
+    fn has_comment(&self) -> bool {
+        self.has_hash && !["user", "slot-rule"].iter().any(|name| name.eq_ignore_ascii_case(&self.name))
+    }
+
     /// The directive as an error may show it.
     fn shown(&self) -> String {
         if is_secret(&self.name) { self.name.clone() } else { format!("{} {}", self.name, self.value) }
@@ -65,7 +72,7 @@ impl Line {
 }
 
 /// Sets what a file's text says, line by line: the last of several lines for one directive counts, but those for `save`
-/// count together. Returns the directives that were ignored, since they [mean nothing here](redis). On an error some may
+/// count together. Returns the directives that were ignored, since they [mean nothing here](super::redis). On an error some may
 /// have been set.
 pub fn apply(text: &str, settings: &mut Settings) -> Result<Vec<Line>, BadLine> {
     let (mut passed_over, mut saves) = (Vec::new(), String::new());
@@ -74,26 +81,16 @@ pub fn apply(text: &str, settings: &mut Settings) -> Result<Vec<Line>, BadLine> 
             saves = if line.value.is_empty() { String::new() } else { format!("{saves} {}", line.value) };
             line.value = saves.trim_start().into();
         }
-        if line.name.eq_ignore_ascii_case("user") {
-            settings.users.push(line.value);
-            continue;
-        }
         let bad = |why| BadLine { line: line.line, why, nearest: None };
-        let Err(refused) = settings.set_at_start(&line.name, &line.value) else { continue };
-        match (redis::judge(&line.name, &line.value), refused) {
-            (redis::Verdict::PassOver, _) => passed_over.push(line),
-            (redis::Verdict::Warn(instead), _) => {
-                line.instead = Some(instead);
-                passed_over.push(line);
+        match settings.follow(&line.name, &line.value) {
+            Ok(Followed::Yes) if line.has_comment() => {
+                return Err(bad(format!("{}: a comment must be on a line of its own", line.name)));
             }
-            (redis::Verdict::Refuse(advice), _) => {
-                return Err(bad(format!("{}: {advice}", line.shown())));
-            }
-            (redis::Verdict::Unknown, Refused::Bad { why, .. }) => {
-                return Err(bad(format!("{}: {why}", line.shown())));
-            }
-            (redis::Verdict::Unknown, Refused::Unknown(name)) => {
-                let why = format!("there is no directive '{name}'");
+            Ok(Followed::Yes) => {}
+            Ok(Followed::No { instead }) => passed_over.push(Line { instead, ..line }),
+            Err(Refused::Bad { why, .. }) => return Err(bad(format!("{}: {why}", line.shown()))),
+            Err(Refused::Unknown(name)) => {
+                let why = format!("there is no directive '{}'", name.escape_debug());
                 return Err(BadLine { nearest: nearest(&name), ..bad(why) });
             }
         }
@@ -111,56 +108,10 @@ fn parse(text: &str) -> Result<Vec<Line>, BadLine> {
         if words.is_empty() {
             return Err(bad(&format!("the directive '{name}' has no value")));
         }
-        directives.push(Line { line, name, value: words.join(" "), instead: None });
+        let has_hash = words[1..].iter().any(|word| word.starts_with('#'));
+        directives.push(Line { line, name, value: words.join(" "), instead: None, has_hash });
     }
     Ok(directives)
-}
-
-/// The words of a line; `None` for an empty one and a remark. Quotes and escapes are those of `redis.conf`.
-fn words(line: &str) -> Result<Option<Vec<String>>, &'static str> {
-    let line = line.trim();
-    if line.is_empty() || line.starts_with('#') {
-        return Ok(None);
-    }
-    let mut words = Vec::new();
-    let mut chars = line.chars().peekable();
-    while chars.next_if(|c| c.is_whitespace()).is_some() || chars.peek().is_some() {
-        let mut word = String::new();
-        match chars.peek() {
-            None => break,
-            Some(c) if c.is_whitespace() => continue,
-            Some(quote @ ('"' | '\'')) => {
-                let quote = *quote;
-                chars.next();
-                loop {
-                    match chars.next().ok_or("a quote is not closed")? {
-                        c if c == quote => break,
-                        '\\' => word.push(unescaped(quote, chars.next().ok_or("a quote is not closed")?)),
-                        c => word.push(c),
-                    }
-                }
-                if chars.peek().is_some_and(|c| !c.is_whitespace()) {
-                    return Err("a closing quote is followed by more than a space");
-                }
-            }
-            Some(_) => {
-                while let Some(c) = chars.next_if(|c| !c.is_whitespace()) {
-                    word.push(c);
-                }
-            }
-        }
-        words.push(word);
-    }
-    Ok(Some(words))
-}
-
-fn unescaped(quote: char, escaped: char) -> char {
-    match escaped {
-        'n' if quote == '"' => '\n',
-        'r' if quote == '"' => '\r',
-        't' if quote == '"' => '\t',
-        other => other,
-    }
 }
 
 /// The name that is most like `name`, if one is like it at all.

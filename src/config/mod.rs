@@ -10,6 +10,7 @@
 mod client_budget;
 pub mod directives;
 pub mod file;
+mod inert;
 mod limit_file;
 mod limits;
 mod maxmemory;
@@ -18,6 +19,7 @@ pub mod redis;
 mod save_points;
 mod secrets;
 mod value;
+mod words;
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +41,7 @@ pub use self::{
     save_points::SavePoints,
     secrets::{Known, Secrets},
     value::{AdminAuth, Allowed, bytes, percentile},
+    words::words,
 };
 use crate::{
     acl,
@@ -239,6 +242,8 @@ pub struct Settings {
     pub masterauth: String,
     /// The directives that were given at start.
     pub given: Vec<&'static str>,
+    /// The values that were given for directives without effect.
+    pub inert: BTreeMap<&'static str, String>,
 }
 
 impl Default for Settings {
@@ -323,6 +328,7 @@ impl Default for Settings {
             masteruser: String::new(),
             masterauth: String::new(),
             given: Vec::new(),
+            inert: BTreeMap::new(),
         }
     }
 }
@@ -341,6 +347,27 @@ pub enum Refused {
         /// What is wrong.
         why: String,
     },
+}
+
+/// Whether a directive that was accepted at start has an effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Followed {
+    /// It has.
+    Yes,
+    /// It is a directive of Redis that is ignored.
+    No {
+        /// What happens instead, if that makes a difference.
+        instead: Option<&'static str>,
+    },
+}
+
+/// The names of all directives that a node takes at start, sorted: its own, and those of Redis and Valkey.
+pub fn names() -> Vec<&'static str> {
+    let own = directives::DIRECTIVES.iter().flat_map(Directive::names);
+    let mut names: Vec<_> = own.chain(redis::names()).chain(["user"]).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
 }
 
 /// A change of several directives, by whom it is for.
@@ -494,7 +521,10 @@ impl Config {
         let changed = self.checked(pairs)?;
         let mut plan = Plan::default();
         for (name, text) in pairs {
-            let Some(directive) = find(name) else { continue };
+            let Some(directive) = find(name) else {
+                plan.of_node.push(((*name).into(), (*text).into()));
+                continue;
+            };
             let value = (directive.print)(&changed);
             if directive.name == maxmemory::NAME {
                 (plan.saves_limit, plan.default_limit) = (true, Some(changed.capacity.limit));
@@ -647,37 +677,84 @@ impl Settings {
         })
     }
 
+    /// Applies a directive of a file, the command line or the environment, which may also be one of Redis.
+    pub fn follow(&mut self, name: &str, text: &str) -> Result<Followed, Refused> {
+        if name.eq_ignore_ascii_case("user") {
+            self.users.push(text.into());
+            return Ok(Followed::Yes);
+        }
+        let Err(refused) = self.set_at_start(name, text) else { return Ok(Followed::Yes) };
+        match redis::judge(name, text) {
+            redis::Verdict::PassOver => {
+                if matches!(refused, Refused::Unknown(_)) {
+                    // A value without effect never keeps a node from starting.
+                    let _ = self.remember(name, text);
+                }
+                Ok(Followed::No { instead: None })
+            }
+            redis::Verdict::Warn(instead) => Ok(Followed::No { instead: Some(instead) }),
+            redis::Verdict::Refuse(advice) => Err(Refused::bad(name, advice)),
+            redis::Verdict::Unknown => Err(refused),
+        }
+    }
+
+    /// The reply of `CONFIG GET`: the names that match any of the patterns, each with its value.
+    pub fn get<'p>(&self, patterns: impl Iterator<Item = &'p [u8]> + Clone) -> Vec<(&'static str, String)> {
+        let value = |directive: &Directive| {
+            self.inert.get(directive.name).cloned().unwrap_or_else(|| (directive.print)(self))
+        };
+        let mut found: Vec<_> = matching(patterns.clone())
+            .into_iter()
+            .map(|(name, directive)| (name, value(directive)))
+            .collect();
+        for (name, value) in patterns.filter_map(|pattern| self.inert_value(str::from_utf8(pattern).ok()?)) {
+            if found.iter().all(|(known, _)| *known != name) {
+                found.push((name, value.to_owned()));
+            }
+        }
+        found
+    }
+
     /// These settings with some directives changed. The order of the checks is that of Redis: names first, then values.
     fn changed(&self, pairs: &[(&str, &str)]) -> Result<Self, Refused> {
-        let mut found: Vec<&Directive> = Vec::with_capacity(pairs.len());
-        let mut refused = None;
-        for (name, _) in pairs {
-            let Some(directive) = find(name) else {
-                let unknown = Refused::Unknown((*name).into());
-                // An unknown name is reported even if a known one before it is wrong; of several unknown names, the
-                // first.
-                match refused {
-                    Some(Refused::Unknown(_)) => {}
-                    _ => refused = Some(unknown),
-                }
-                continue;
-            };
-            if refused.is_some() {
-                continue;
+        // Of each directive: its main name, and whether it can be changed.
+        let identify = |name: &str| match find(name) {
+            Some(directive) => Some((directive.name, directive.can_change())),
+            None => redis::names()
+                .find(|known| known.eq_ignore_ascii_case(name) && !redis::is_for_files(known))
+                .map(|known| (known, !redis::is_immutable(known))),
+        };
+        // An unknown name is reported even if a known one before it is wrong.
+        let found =
+            pairs.iter().map(|(name, _)| identify(name).ok_or_else(|| Refused::Unknown((*name).into())));
+        let found = found.collect::<Result<Vec<_>, _>>()?;
+        for (at, ((name, _), known @ (_, can_change))) in pairs.iter().zip(&found).enumerate() {
+            if !can_change {
+                return Err(Refused::bad(name, "can't set immutable config"));
             }
-            if !directive.can_change() {
-                refused = Some(Refused::bad(name, "can't set immutable config"));
-            } else if found.iter().any(|known| known.name == directive.name) {
-                refused = Some(Refused::bad(name, "duplicate parameter"));
+            if found[..at].contains(known) {
+                return Err(Refused::bad(name, "duplicate parameter"));
             }
-            found.push(directive);
-        }
-        if let Some(refused) = refused {
-            return Err(refused);
         }
         let mut next = self.clone();
-        for (directive, (name, text)) in found.iter().zip(pairs) {
-            (directive.parse)(&mut next, text).map_err(|why| Refused::bad(directive.spelled(name), &why))?;
+        for ((name, text), (main, _)) in pairs.iter().zip(found) {
+            let directive = find(name);
+            let result = match (
+                directive.map(|directive| (directive.parse)(&mut next, text)),
+                redis::judge(main, text),
+            ) {
+                (Some(Ok(())), _) => {
+                    next.inert.remove(main);
+                    Ok(())
+                }
+                (_, redis::Verdict::PassOver) => next.remember(main, text),
+                (Some(Err(why)), _) => Err(why),
+                (None, redis::Verdict::Warn(why) | redis::Verdict::Refuse(why)) => Err(why.to_owned()),
+                (None, redis::Verdict::Unknown) => return Err(Refused::Unknown((*name).into())),
+            };
+            result.map_err(|why| {
+                Refused::bad(directive.map_or(main, |directive| directive.spelled(name)), &why)
+            })?;
         }
         Ok(next)
     }

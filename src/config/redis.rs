@@ -1,10 +1,12 @@
 //! Directives of Redis and Valkey that mean nothing to this server, for operators who bring their `redis.conf` along.
 //!
-//! Most tune a mechanism that is not here, so whatever they say changes nothing: they are ignored. Some promise
+//! Most tune a mechanism that is not here, so whatever they say changes nothing: see [`inert`]. Some promise
 //! something (a file on disk, an encrypted port, another server to follow), and are ignored only while they promise
 //! nothing. Otherwise an operator would rely on what is not there.
 //!
 //! The [table of directives](super::directives) comes first: what it knows and can set is never looked up here.
+
+use super::inert;
 
 /// What to do with a directive that this server cannot follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,10 +27,26 @@ pub fn judge(name: &str, value: &str) -> Verdict {
     if let Some((_, promises_nothing, advice)) = PROMISES.iter().find(|promise| is(promise.0)) {
         return if promises_nothing(value) { Verdict::PassOver } else { Verdict::Refuse(advice) };
     }
-    if is("daemonize") {
-        return if is_no(value) { Verdict::PassOver } else { Verdict::Warn(FOREGROUND) };
+    if let Some((_, changes_nothing, instead)) = DIFFERENCES.iter().find(|difference| is(difference.0)) {
+        return if changes_nothing(value) { Verdict::PassOver } else { Verdict::Warn(instead) };
     }
-    if TUNING.iter().any(|known| is(known)) { Verdict::PassOver } else { Verdict::Unknown }
+    if inert::find(name).is_some() { Verdict::PassOver } else { Verdict::Unknown }
+}
+
+/// The names of all directives that [`judge`] knows. Some occur twice.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    PROMISES.iter().chain(DIFFERENCES).map(|promise| promise.0).chain(inert::names())
+}
+
+/// Whether Redis and Valkey take this directive at start only.
+pub(super) fn is_immutable(name: &str) -> bool {
+    let others = ["cluster-databases", "cluster-enabled", "replicaof", "slaveof", "unixsocketgroup"];
+    others.contains(&name) || matches!(inert::find(name), Some((_, inert::Kind::AtStart)))
+}
+
+/// Whether `CONFIG SET` does not know this directive, in Redis and Valkey too.
+pub(super) fn is_for_files(name: &str) -> bool {
+    ["include", "loadmodule", "rename-command"].contains(&name)
 }
 
 /// Name, which values promise nothing, and what to say of the others.
@@ -45,6 +63,25 @@ const CIPHERS: &str = "ciphers are not for choice: only those are offered that a
 const KEY_PASS: &str = "keys must not be encrypted: write the key anew by `openssl pkey -in FILE -out NEW`, and let \
     only the node's user read it";
 const COPIES: &str = "a write does not wait for replicas by itself: let clients use WAIT";
+const IDMP: &str = "the default for new streams is always 100";
+const HOST: &str = "clients are given the address in announce-host";
+const PROMOTION: &str = "every replica may become a primary; a node of weight 0 holds no data";
+const SHUTDOWN: &str = "a node saves before it stops if the setting save is set, and only then";
+
+/// Directives that a node starts with although it behaves differently: name, the values that make no difference, and what
+/// happens instead. The log says so at start; `CONFIG SET` refuses the other values.
+const DIFFERENCES: &[Promise] = &[
+    ("cluster-announce-client-ipv4", is_empty, HOST),
+    ("cluster-announce-client-ipv6", is_empty, HOST),
+    ("cluster-replica-no-failover", is_no, PROMOTION),
+    ("cluster-slave-no-failover", is_no, PROMOTION),
+    ("daemonize", is_no, FOREGROUND),
+    ("locale-collate", |value| ["", "C", "POSIX"].contains(&value), "SORT ALPHA compares bytes"),
+    ("replica-priority", |value| !is_zero(value), PROMOTION),
+    ("shutdown-on-sigint", leaves_saving, SHUTDOWN),
+    ("shutdown-on-sigterm", leaves_saving, SHUTDOWN),
+    ("slave-priority", |value| !is_zero(value), PROMOTION),
+];
 
 const PROMISES: &[Promise] = &[
     (
@@ -53,6 +90,7 @@ const PROMISES: &[Promise] = &[
         "there is no append-only file: write appendonly no, and have snapshots saved by the setting save",
     ),
     ("bind-source-addr", is_empty, "connections to other nodes leave by the address that the system chooses"),
+    ("cluster-databases", is_sixteen_or_less, "there are 16 databases"),
     ("cluster-enabled", is_yes, "a node is always part of a cluster, be it of one: leave the line out"),
     ("databases", is_sixteen_or_less, "there are 16 databases"),
     ("import-mode", is_no, "there is no mode for imports"),
@@ -68,6 +106,8 @@ const PROMISES: &[Promise] = &[
     ("slave-announce-ip", is_empty, "set announce-host"),
     ("slave-announce-port", is_zero, ANNOUNCE),
     ("slaveof", is_nobody, FOLLOW),
+    ("stream-idmp-duration", is_hundred, IDMP),
+    ("stream-idmp-maxsize", is_hundred, IDMP),
     ("tls-ciphers", is_empty, CIPHERS),
     ("tls-ciphersuites", is_empty, CIPHERS),
     ("tls-client-key-file-pass", is_empty, KEY_PASS),
@@ -81,6 +121,15 @@ fn is_empty(value: &str) -> bool {
 
 fn is_zero(value: &str) -> bool {
     value == "0"
+}
+
+fn is_hundred(value: &str) -> bool {
+    value == "100"
+}
+
+/// Whether the options for a shutdown have neither `save` nor `nosave`.
+fn leaves_saving(value: &str) -> bool {
+    !value.to_ascii_lowercase().contains("save")
 }
 
 fn is_no(value: &str) -> bool {
@@ -99,133 +148,6 @@ fn is_nobody(value: &str) -> bool {
 fn is_sixteen_or_less(value: &str) -> bool {
     value.parse().is_ok_and(|count: u32| (1..=16).contains(&count))
 }
-
-/// Directives whose mechanism is not here.
-const TUNING: &[&str] = &[
-    "active-defrag-cycle-max",
-    "active-defrag-cycle-min",
-    "active-defrag-cycle-us",
-    "active-defrag-ignore-bytes",
-    "active-defrag-max-scan-fields",
-    "active-defrag-threshold-lower",
-    "active-defrag-threshold-upper",
-    "active-expire-effort",
-    "activedefrag",
-    "activerehashing",
-    "always-show-logo",
-    "aof-load-truncated",
-    "aof-rewrite-cpulist",
-    "aof-rewrite-incremental-fsync",
-    "aof-timestamp-enabled",
-    "aof-use-rdb-preamble",
-    "aof_rewrite_cpulist",
-    "appenddirname",
-    "appendfilename",
-    "appendfsync",
-    "auto-aof-rewrite-min-size",
-    "auto-aof-rewrite-percentage",
-    "bgsave-cpulist",
-    "bgsave_cpulist",
-    "bio-cpulist",
-    "bio_cpulist",
-    "cluster-allow-pubsubshard-when-down",
-    "cluster-allow-reads-when-down",
-    "cluster-allow-replica-migration",
-    "cluster-announce-client-ipv4",
-    "cluster-announce-client-ipv6",
-    "cluster-announce-human-nodename",
-    "cluster-blacklist-ttl",
-    "cluster-config-file",
-    "cluster-link-sendbuf-limit",
-    "cluster-migration-barrier",
-    "cluster-node-timeout",
-    "cluster-preferred-endpoint-type",
-    "cluster-replica-no-failover",
-    "cluster-replica-validity-factor",
-    "cluster-require-full-coverage",
-    "cluster-slave-no-failover",
-    "cluster-slave-validity-factor",
-    "cluster-slot-stats-enabled",
-    "crash-log-enabled",
-    "crash-memcheck-enabled",
-    "dbfilename",
-    "disable-thp",
-    "dual-channel-replication-enabled",
-    "dynamic-hz",
-    "enable-module-command",
-    "enable-protected-configs",
-    "extended-redis-compatibility",
-    "hide-user-data-from-log",
-    "hz",
-    "ignore-warnings",
-    "io-threads-do-reads",
-    "jemalloc-bg-thread",
-    "lazyfree-lazy-eviction",
-    "lazyfree-lazy-expire",
-    "lazyfree-lazy-server-del",
-    "lazyfree-lazy-user-del",
-    "lazyfree-lazy-user-flush",
-    "list-compress-depth",
-    "locale-collate",
-    "log-timestamp-format",
-    "logfile",
-    "max-new-connections-per-cycle",
-    "max-new-tls-connections-per-cycle",
-    "maxmemory-eviction-tenacity",
-    "min-replicas-max-lag",
-    "min-slaves-max-lag",
-    "no-appendfsync-on-rewrite",
-    "oom-score-adj",
-    "oom-score-adj-values",
-    "pidfile",
-    "prefetch-batch-max-size",
-    "proc-title-template",
-    "propagation-error-behavior",
-    "rdb-del-sync-files",
-    "rdb-save-incremental-fsync",
-    "rdbchecksum",
-    "rdbcompression",
-    "rdma-bind",
-    "rdma-completion-vector",
-    "rdma-rx-size",
-    "repl-disable-tcp-nodelay",
-    "repl-diskless-load",
-    "repl-diskless-sync",
-    "repl-diskless-sync-delay",
-    "repl-diskless-sync-max-replicas",
-    "repl-ping-replica-period",
-    "repl-ping-slave-period",
-    "repl-timeout",
-    "replica-announced",
-    "replica-ignore-disk-write-errors",
-    "replica-ignore-maxmemory",
-    "replica-lazy-flush",
-    "replica-priority",
-    "replica-read-only",
-    "replica-serve-stale-data",
-    "sanitize-dump-payload",
-    "server-cpulist",
-    "server_cpulist",
-    "set-proc-title",
-    "shutdown-on-sigint",
-    "shutdown-on-sigterm",
-    "shutdown-timeout",
-    "slave-ignore-maxmemory",
-    "slave-lazy-flush",
-    "slave-priority",
-    "slave-read-only",
-    "slave-serve-stale-data",
-    "socket-mark-id",
-    "supervised",
-    "syslog-enabled",
-    "syslog-facility",
-    "syslog-ident",
-    "tcp-backlog",
-    "tls-dh-params-file",
-    "tls-prefer-server-ciphers",
-    "tls-session-cache-size",
-    "tls-session-cache-timeout",
-];
 
 #[cfg(test)]
 mod tests {
@@ -247,8 +169,7 @@ mod tests {
 
     #[test]
     fn names_are_listed_once() {
-        let mut names: Vec<_> =
-            PROMISES.iter().map(|promise| promise.0).chain(TUNING.iter().copied()).collect();
+        let mut names: Vec<_> = PROMISES.iter().map(|promise| promise.0).chain(inert::names()).collect();
         let all = names.len();
         names.sort_unstable();
         names.dedup();
@@ -258,7 +179,7 @@ mod tests {
     /// Otherwise a wrong value would be ignored instead of being reported.
     #[test]
     fn nothing_that_can_be_set_is_passed_over() {
-        for name in TUNING {
+        for name in inert::names() {
             let Some(directive) = find(name) else { continue };
             let taken = |value: &&&str| (directive.parse)(&mut Settings::default(), value).is_ok();
             let values = ["0", "1", "7", "10", "100", "yes", "no", "1mb", "a"];

@@ -164,8 +164,9 @@ pub(super) fn level(text: &str) -> Result<Level, Why> {
     one_of(text, Level::ALL, Level::name)
 }
 
-/// A form of the log.
+/// A form of the log. Valkey calls plain text `legacy`.
 pub(super) fn format(text: &str) -> Result<Format, Why> {
+    let text = if text.eq_ignore_ascii_case("legacy") { Format::Text.name() } else { text };
     one_of(text, Format::ALL, Format::name)
 }
 

@@ -3,9 +3,9 @@
 use ringfort_protocol::number::{parse_f64, parse_i64};
 
 use super::{
-    Elements, Error, NEWEST, REDIS_7_4, intset, listpack, open, stream, types,
+    Elements, Error, NEWEST, REDIS_7_4, intset, listpack, open, stream, template, types,
     wire::{Reader, deadline},
-    ziplist,
+    ziplist, zipmap,
 };
 use crate::store::objects::stream::Stream;
 
@@ -52,6 +52,10 @@ pub fn decode(payload: &[u8], longest: usize) -> Result<Decoded, Error> {
         types::LIST_QUICKLIST_2 => Decoded::List(nodes(&mut reader, listpack::decode, Reader::len)?),
         types::SET_INTSET => Decoded::Set(blob(&mut reader, intset::decode)?),
         types::SET_LISTPACK => Decoded::Set(blob(&mut reader, listpack::decode)?),
+        types::HASH_ZIPMAP => Decoded::Hash(blob(&mut reader, zipmap::decode)?, Vec::new()),
+        kind @ (types::HASH_TEMPLATE_LISTPACK | types::HASH_TEMPLATE_ARRAY) => {
+            Decoded::Hash(template::decode(&mut reader, kind)?, Vec::new())
+        }
         types::HASH_ZIPLIST => Decoded::Hash(blob(&mut reader, ziplist::decode)?, Vec::new()),
         types::HASH_LISTPACK => Decoded::Hash(blob(&mut reader, listpack::decode)?, Vec::new()),
         types::ZSET_ZIPLIST => with_scores(&blob(&mut reader, ziplist::decode)?)?,

@@ -512,7 +512,8 @@ fn the_footer_is_checked_first() {
         (NEWEST + 1, refused),
         (VALKEY_9 - 1, refused),
         (VALKEY_9, Ok(())),
-        (VALKEY_9 + 1, refused),
+        (NEWEST_VALKEY, Ok(())),
+        (NEWEST_VALKEY + 1, refused),
     ] {
         let mut payload = [&b"\x00\x01a"[..], &u16::to_le_bytes(version)].concat();
         let checksum = CHECKSUM.checksum(&payload);

@@ -14,6 +14,8 @@ pub(super) const HASH: u8 = 4;
 pub(super) const ZSET_2: u8 = 5;
 /// A value of a module's type. Its parts tell their types, so it can be passed over.
 pub(super) const MODULE_2: u8 = 7;
+/// A hash in one [`super::zipmap`]: what Redis 2.4 writes.
+pub(super) const HASH_ZIPMAP: u8 = 9;
 /// A list in one [`super::ziplist`].
 pub(super) const LIST_ZIPLIST: u8 = 10;
 /// A set of integers in one [`super::intset`].
@@ -41,6 +43,8 @@ pub(super) const STREAM_3: u8 = 21;
 /// A hash, field by field with their deadlines: what Valkey 9 writes. Release candidates of Redis 7.4 used this number
 /// for another type, which is not read.
 pub(super) const HASH_2: u8 = 22;
+/// A path hash of Valkey 9.2, which is not read. Release candidates of Redis 7.4 used this number, too.
+pub(super) const PATH_HASH: u8 = 23;
 /// A hash, field by field, with the soonest deadline first and the others relative to it: what Redis 7.4 writes.
 pub(super) const HASH_METADATA: u8 = 24;
 /// A hash in one listpack, with a deadline after each value: what Redis 7.4 writes.
@@ -51,6 +55,14 @@ pub(super) const STREAM_4: u8 = 26;
 pub(super) const STREAM_5: u8 = 27;
 /// A sparse array, which is not read: what Redis 8.8 writes.
 pub(super) const ARRAY: u8 = 28;
+/// A [`super::template`] hash with its field names, and its values in one listpack: what Redis 8.10 dumps.
+pub(super) const HASH_TEMPLATE_LISTPACK: u8 = 29;
+/// A template hash in a file: one listpack with the id of its template and its values.
+pub(super) const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
+/// A template hash with its field names, and its values as strings.
+pub(super) const HASH_TEMPLATE_ARRAY: u8 = 31;
+/// A template hash in a file: the id of its template, and its values as strings.
+pub(super) const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
 
 /// A node of a [`LIST_QUICKLIST_2`] that is one element.
 pub(super) const PLAIN: u64 = 1;

@@ -7,9 +7,23 @@ use std::{
     path::Path,
 };
 
-/// The text of a file in any of the usual encodings.
+/// The text of a file in any of the usual encodings, with `\n` for any of the usual line ends.
 pub fn read(path: &Path) -> io::Result<String> {
-    text(&fs::read(path)?)
+    text(&fs::read(path)?).map(|text| plain_lines(&text))
+}
+
+/// Replaces all line ends by `\n`. Removes the byte-order marks that concatenated files have at the start of a line, and
+/// the end-of-file character of DOS.
+fn plain_lines(text: &str) -> String {
+    let text = text.trim_end_matches(['\x1a', '\0']);
+    // Unicode's line ends may also be characters of a comment, so they count only in a file without others.
+    let ends: &[char] = if text.trim_end().contains(['\n', '\r']) {
+        &['\r']
+    } else {
+        &['\r', '\u{85}', '\u{2028}', '\u{2029}']
+    };
+    let text = text.replace("\r\r\n", "\n").replace("\r\n", "\n").replace(ends, "\n");
+    text.split('\n').map(|line| line.trim_start_matches('\u{feff}')).collect::<Vec<_>>().join("\n")
 }
 
 /// Text in UTF-8 or UTF-16, with or without a byte-order mark. Bytes that are not UTF-8 are read as Latin-1, which

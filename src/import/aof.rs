@@ -15,6 +15,7 @@ use super::{
     postponed::Postponed,
     stream::{Batch, Special, Stream},
 };
+use crate::config::words;
 
 /// The number of the run: files are brought over in one.
 const RUN: u64 = 0;
@@ -25,17 +26,22 @@ const FLUSHED: &str = "it has FLUSHALL or FLUSHDB, which would remove other keys
 /// How many bytes are read at a time.
 const READ: u64 = 1 << 20;
 
-/// The files of a manifest, in the order in which they are read. Those of the type `h` are no longer needed.
-pub(super) fn files(manifest: &str) -> Vec<String> {
-    let file = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let value = |name: &str| {
-            let at = words.iter().position(|word| *word == name)?;
-            words.get(at + 1).copied()
-        };
-        value("file").filter(|_| value("type") != Some("h")).map(str::to_owned)
-    };
-    manifest.lines().filter_map(file).collect()
+/// The files of a manifest, in the order in which they are read: the base file (type `b`) first. Those of the type `h`
+/// are no longer needed. A name with a space is quoted, as in a configuration file.
+pub(super) fn files(manifest: &str) -> Result<Vec<String>, String> {
+    let mut files = Vec::new();
+    for (number, line) in (1..).zip(manifest.lines()) {
+        let bad = |why: &str| format!("line {number}: {why}");
+        let Some(words) = words(line).map_err(bad)? else { continue };
+        let value = |name: &str| Some(words.chunks_exact(2).find(|pair| pair[0] == name)?[1].clone());
+        let (kind, name) =
+            value("type").zip(value("file")).ok_or_else(|| bad("a file and its type are expected"))?;
+        if kind != "h" {
+            files.push((kind, name));
+        }
+    }
+    files.sort_by_key(|(kind, _)| kind != "b");
+    Ok(files.into_iter().map(|(_, name)| name).collect())
 }
 
 /// Reads commands without running them, and fails if there is anything else. `at` is the position in the file. Returns
@@ -80,7 +86,8 @@ pub(super) fn bring(
     let mut run = |batch: Batch, applier: &mut Applier| {
         if !has_begun {
             has_begun = true;
-            applier.begin_note(Some((name.to_owned(), 0)))?;
+            // Spaces separate the fields of a note.
+            applier.begin_note(Some((name.replace(char::is_whitespace, "_"), 0)))?;
         }
         if batch.special == Some(Special::Flushed) {
             return Err(Failure::Cluster(FLUSHED.into()));
@@ -134,7 +141,7 @@ mod tests {
     #[test]
     fn a_manifest_names_files_in_order() {
         let manifest = "file a.1.base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type h\nfile a.2.incr.aof seq 2 type i\n";
-        assert_eq!(files(manifest), ["a.1.base.rdb", "a.2.incr.aof"]);
+        assert_eq!(files(manifest).unwrap(), ["a.1.base.rdb", "a.2.incr.aof"]);
     }
 
     #[test]

@@ -1,15 +1,21 @@
 //! Brings files into a cluster: RDB files, append-only files, and directories of them.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use super::{Address, Choice, Error, Target, aof, follow::Summary, loader::Loader, postponed::Postponed};
+use super::{
+    Address, Choice, Error, Target, aof,
+    backup::{Backup, Part, has_end},
+    follow::Summary,
+    loader::Loader,
+    postponed::Postponed,
+};
 use crate::dump::{
-    manifest::{self, Manifest},
+    manifest::Section,
     rdb::{self, Item, Reader},
 };
 
@@ -100,9 +106,10 @@ pub(super) fn load<R: Read>(
 /// Restores files. All of them are checked before the first key is written, unless damaged ones are welcome.
 pub fn restore(options: &Options, mut show: impl FnMut(&Step)) -> Result<Summary, String> {
     let backup = Backup::find(&options.path, options.partial)?;
-    let mut has_commands = backup.files.iter().any(|file| !is_rdb(file) || has_end(file, ".aof"));
+    let mut has_commands =
+        backup.parts.iter().any(|Part { file, .. }| !is_rdb(file) || has_end(file, ".aof"));
     if !options.partial {
-        for file in &backup.files {
+        for Part { file, .. } in &backup.parts {
             has_commands |= check(file, &mut show).map_err(|error| format!("{}, {error}", file.display()))?;
         }
     }
@@ -117,8 +124,12 @@ pub fn restore(options: &Options, mut show: impl FnMut(&Step)) -> Result<Summary
     let postponed = has_commands.then(Arc::<Postponed>::default);
     let mut summary = Summary { damaged: backup.missing, ..Summary::default() };
     let mut bring_all = || {
-        for file in &backup.files {
-            match bring(file, options, &target, keys == 0, postponed.as_ref(), &mut summary, &mut show) {
+        for Part { file, sections } in &backup.parts {
+            let result = match sections {
+                Some(sections) => bring_sections(file, sections, &options.choice, &target, &mut summary),
+                None => bring(file, options, &target, keys == 0, postponed.as_ref(), &mut summary, &mut show),
+            };
+            match result {
                 Ok(()) => {}
                 Err(Failure::File(error)) if options.partial => {
                     summary.damaged.push(format!("{}, {error}", file.display()));
@@ -168,6 +179,25 @@ fn bring(
     aof::bring(rest, &step.file, &options.choice, target, owns_all, postponed, summary)
 }
 
+/// Loads some shards from the file of a snapshot.
+fn bring_sections(
+    file: &Path,
+    sections: &[Section],
+    choice: &Choice,
+    target: &Target,
+    summary: &mut Summary,
+) -> Result<(), Failure> {
+    let mut loader = Loader::new(target.clone());
+    let result = sections.iter().try_for_each(|section| {
+        let mut reader = section.open(file).map_err(Failure::Cluster)?;
+        load(&mut reader, &mut loader, choice, target, &mut |_, _, _| true)
+    });
+    let (keys, refused) = loader.finish().map_err(Failure::Cluster)?;
+    summary.keys += keys;
+    summary.refused.join(refused);
+    result
+}
+
 /// Reads a file to its end without using it. Returns whether it has commands.
 fn check(file: &Path, show: &mut dyn FnMut(&Step)) -> Result<bool, String> {
     let (mut step, source) = open(file, true).map_err(|error| error.to_string())?;
@@ -199,61 +229,9 @@ fn open(file: &Path, checks: bool) -> io::Result<(Step, File)> {
 fn is_rdb(file: &Path) -> bool {
     let mut start = [0; 5];
     let read = File::open(file).and_then(|mut file| file.read_exact(&mut start));
-    read.is_ok() && [&b"REDIS"[..], b"VALKE"].contains(&&start[..])
-}
-
-fn has_end(file: &Path, end: &str) -> bool {
-    file.to_string_lossy().ends_with(end)
-}
-
-/// The files that make up a backup.
-#[derive(Debug, Default)]
-struct Backup {
-    /// In the order in which they are brought over.
-    files: Vec<PathBuf>,
-    /// What should be there and is not.
-    missing: Vec<String>,
-}
-
-impl Backup {
-    /// Finds the files at `path`. Without `partial`, all that its manifest names must be there.
-    fn find(path: &Path, partial: bool) -> Result<Self, String> {
-        let failed = |error: io::Error| format!("{}: {error}", path.display());
-        if !fs::metadata(path).map_err(failed)?.is_dir() {
-            return Ok(Self { files: vec![path.to_owned()], missing: Vec::new() });
-        }
-        let mut all = Vec::new();
-        for entry in fs::read_dir(path).map_err(failed)? {
-            all.push(entry.map_err(failed)?.path());
-        }
-        all.sort();
-        let named = if let Some(manifest) = all.iter().find(|file| has_end(file, ".aof.manifest")) {
-            Some(aof::files(&fs::read_to_string(manifest).map_err(failed)?))
-        } else if path.join(manifest::FILE).is_file() {
-            let manifest = Manifest::read(path).map_err(|error| error.to_string())?;
-            Some(manifest.files.into_iter().map(|file| file.name).collect())
-        } else {
-            None
-        };
-        let Some(named) = named else {
-            let files: Vec<_> =
-                all.into_iter().filter(|file| has_end(file, ".rdb") || has_end(file, ".aof")).collect();
-            if files.is_empty() {
-                return Err(format!(
-                    "{}: there is no .rdb and no .aof file in this directory",
-                    path.display()
-                ));
-            }
-            return Ok(Self { files, missing: Vec::new() });
-        };
-        let (files, lacking): (Vec<_>, Vec<_>) =
-            named.into_iter().map(|name| path.join(name)).partition(|file| file.is_file());
-        let missing: Vec<_> = lacking.iter().map(|file| format!("{} is not there", file.display())).collect();
-        match missing.first() {
-            Some(first) if !partial => {
-                Err(format!("{first}, but the manifest names it. --partial restores the others without it"))
-            }
-            _ => Ok(Self { files, missing }),
-        }
+    match read {
+        Ok(()) => [&b"REDIS"[..], b"VALKE", b"VCS"].iter().any(|magic| start.starts_with(magic)),
+        // An append-only file may be empty, but an empty RDB file is a failed copy.
+        Err(_) => has_end(file, ".rdb"),
     }
 }

@@ -17,6 +17,7 @@
 pub mod address;
 mod aof;
 mod applier;
+mod backup;
 pub mod choice;
 mod connection;
 mod cut_over;

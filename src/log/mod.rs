@@ -63,11 +63,13 @@ pub enum Level {
     Notice,
     /// Problems.
     Warning,
+    /// Nothing.
+    Nothing,
 }
 
 impl Level {
     /// All of them, in the order in which Redis lists them when it complains.
-    pub const ALL: [Self; 4] = [Self::Debug, Self::Verbose, Self::Notice, Self::Warning];
+    pub const ALL: [Self; 5] = [Self::Debug, Self::Verbose, Self::Notice, Self::Warning, Self::Nothing];
 
     /// Its name.
     pub fn name(self) -> &'static str {
@@ -76,6 +78,7 @@ impl Level {
             Self::Verbose => "verbose",
             Self::Notice => "notice",
             Self::Warning => "warning",
+            Self::Nothing => "nothing",
         }
     }
 
@@ -86,6 +89,7 @@ impl Level {
             Self::Verbose => "info,ringfort=debug,ringfort_cluster=debug",
             Self::Notice => "info",
             Self::Warning => "warn",
+            Self::Nothing => "off",
         }
     }
 }

@@ -2,9 +2,13 @@
 
 use std::{path::Path, sync::Arc};
 
-use rustls::{ClientConfig, RootCertStore, client::WebPkiServerVerifier};
+use rustls::{ClientConfig, RootCertStore, sign::SingleCertAndKey};
 
-use super::{Options, any_server::AnyServer, files, provider::provider};
+use super::{
+    Options, files,
+    provider::provider,
+    verifier::{HostCheck, ServerVerifier},
+};
 
 /// Files of the authorities that the system trusts: Debian and others, Fedora, Alpine.
 const OF_SYSTEM: [&str; 3] =
@@ -57,22 +61,18 @@ impl Trust {
         let provider = provider();
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let builder = match self.check {
-            Check::Host => {
-                let verifier =
-                    WebPkiServerVerifier::builder_with_provider(self.roots()?, Arc::clone(&provider));
-                builder.with_webpki_verifier(verifier.build().map_err(|error| error.to_string())?)
-            }
-            Check::Signer | Check::Nothing => {
-                let roots = (self.check == Check::Signer).then(|| self.roots()).transpose()?;
-                let verifier = AnyServer::new(roots, &provider);
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
-            }
+        let roots = (self.check != Check::Nothing).then(|| self.roots()).transpose()?;
+        let host = match self.check {
+            Check::Host if self.authorities.is_empty() => HostCheck::Strict,
+            Check::Host => HostCheck::Private,
+            Check::Signer | Check::Nothing => HostCheck::None,
         };
+        let verifier = Arc::new(ServerVerifier::new(roots, host, &provider));
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let Some((certificate, key)) = &self.own else { return Ok(builder.with_no_client_auth()) };
         let chain = files::valid_certificates(certificate, files::Role::Client, &provider)?;
-        let config = builder.with_client_auth_cert(chain, files::private_key(key)?);
-        config.map_err(|error| format!("{key}: this key cannot be used with {certificate}: {error}"))
+        let own = files::with_key(chain, key, certificate, &provider)?;
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))))
     }
 
     fn roots(&self) -> Result<Arc<RootCertStore>, String> {

@@ -2,7 +2,11 @@
 
 use std::io;
 
-use rustls::{AlertDescription as Alert, CertificateError as Bad, Error};
+use rustls::{AlertDescription as Alert, CertificateError as Bad, Error, PeerIncompatible};
+
+/// The types of key that the provider supports.
+pub(super) const KEY_TYPES: &str =
+    "the supported types are RSA (2048, 3072 or 4096 bits), ECDSA (P-256 or P-384) and Ed25519";
 
 /// What is wrong.
 pub fn describe(error: &Error) -> String {
@@ -17,8 +21,16 @@ pub fn describe(error: &Error) -> String {
         Error::InvalidCertificate(Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. }) => {
             "the certificate is not made for this purpose: its extended key usage says so"
         }
-        Error::InvalidCertificate(Bad::Other(other)) if other.to_string().contains("CertVersion") => {
-            "the certificate has version 1 of X.509: make one of version 3, which has extensions"
+        Error::InvalidCertificate(
+            Bad::UnsupportedSignatureAlgorithmContext { .. }
+            | Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => {
+            return format!(
+                "the certificate is signed by SHA-1 or with a key that cannot be used: {KEY_TYPES}"
+            );
+        }
+        Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon) => {
+            return format!("the two sides have no type of key in common: {KEY_TYPES}");
         }
         Error::NoCertificatesPresented => "the other side has shown no certificate",
         Error::AlertReceived(Alert::CertificateRequired) => "the other side demands a certificate",

@@ -3,21 +3,22 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use rustls::{
     CertificateError, Error, RootCertStore,
-    client::verify_server_cert_signed_by_trust_anchor,
     crypto::CryptoProvider,
     pki_types::{
         CertificateDer, PrivateKeyDer, UnixTime,
         pem::{self, PemObject},
     },
-    server::ParsedCertificate,
+    sign::CertifiedKey,
 };
 
-use super::describe;
+use super::{describe, describe::KEY_TYPES, leaf::Leaf};
+use crate::env::files::read;
 
 const NO_CERTIFICATE: &str = "there is no certificate in this file, which must be in the form PEM";
 
@@ -76,23 +77,43 @@ fn check_at(
     time: UnixTime,
 ) -> Result<(), Error> {
     let (first, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-    let (first, algorithms) =
-        (ParsedCertificate::try_from(first)?, provider.signature_verification_algorithms.all);
-    verify_server_cert_signed_by_trust_anchor(&first, roots, others, time, algorithms)
+    Leaf::new(first).verify_server(others, roots, time, &provider.signature_verification_algorithms)
 }
 
 /// All certificates of a file.
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    let text = read(file).map_err(|error| error.to_string())?;
+    let found: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     found.map_err(|error| complaint(&error))
 }
 
+/// Joins a chain, which was read from `certificate_file`, with the private key in `key_file`.
+pub(super) fn with_key(
+    chain: Vec<CertificateDer<'static>>,
+    key_file: &str,
+    certificate_file: &str,
+    provider: &CryptoProvider,
+) -> Result<Arc<CertifiedKey>, String> {
+    let key = provider.key_provider.load_private_key(private_key(key_file)?);
+    let key = key.map_err(|_| format!("{key_file}: this key cannot be used: {KEY_TYPES}"))?;
+    let readable =
+        chain.iter().take(1).map(|first| Leaf::new(first).readable().clone().into_owned()).collect();
+    if CertifiedKey::new(readable, Arc::clone(&key)).keys_match().is_err() {
+        return Err(format!("{key_file}: this key does not fit the certificate in {certificate_file}"));
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
+}
+
 /// The private key in a file.
-pub(super) fn private_key(file: &str) -> Result<PrivateKeyDer<'static>, String> {
-    let why = match PrivateKeyDer::from_pem_file(file) {
+fn private_key(file: &str) -> Result<PrivateKeyDer<'static>, String> {
+    let text = read(Path::new(file)).map_err(|error| format!("{file}: {error}"))?;
+    let why = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
         Ok(key) => return Ok(key),
-        Err(pem::Error::NoItemsFound) if is_encrypted(file) => {
+        Err(pem::Error::NoItemsFound) if text.contains("ENCRYPTED") => {
             "this key is encrypted: write it without a password by `openssl pkey -in FILE -out NEW`".into()
+        }
+        Err(pem::Error::NoItemsFound) if text.contains("PRIVATE KEY") => {
+            format!("this key cannot be used: {KEY_TYPES}")
         }
         Err(pem::Error::NoItemsFound) => {
             "there is no private key in this file, which must be in the form PEM".into()
@@ -100,10 +121,6 @@ pub(super) fn private_key(file: &str) -> Result<PrivateKeyDer<'static>, String> 
         Err(error) => complaint(&error),
     };
     Err(format!("{file}: {why}"))
-}
-
-fn is_encrypted(file: &str) -> bool {
-    fs::read_to_string(file).is_ok_and(|text| text.contains("ENCRYPTED"))
 }
 
 /// The authorities in a file.
@@ -136,7 +153,6 @@ pub(super) fn files_in(folder: &str) -> io::Result<Vec<PathBuf>> {
 
 fn complaint(error: &pem::Error) -> String {
     match error {
-        pem::Error::Io(error) => error.to_string(),
         pem::Error::MissingSectionEnd { .. } => {
             "this file ends in the middle: was it written to its end?".into()
         }

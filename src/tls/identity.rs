@@ -9,16 +9,16 @@ use rustls::{
     ClientConfig, Error, RootCertStore, ServerConfig,
     client::Resumption,
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    server::NoServerSessionStorage,
+    sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
 
 use super::{
-    any_server::AnyServer,
     describe, files,
     options::{Demand, Options, versions},
     provider::provider,
+    verifier::{ClientVerifier, HostCheck, ServerVerifier},
 };
 
 /// Why files cannot be used.
@@ -69,7 +69,7 @@ impl Identity {
             Demand::No => None,
             Demand::Optional | Demand::Yes => Some(own.for_nodes(options)?),
         };
-        let expires = files::expires(&own.chain, &own.provider);
+        let expires = files::expires(&own.certified.cert, &own.provider);
         self.in_force.store(Some(Arc::new(Loaded { clients, nodes, expires, marks })));
         Ok(())
     }
@@ -116,8 +116,7 @@ pub fn marks(options: &Options) -> Marks {
 /// What the files say, and how to use it.
 struct Own {
     provider: Arc<CryptoProvider>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    certified: Arc<CertifiedKey>,
 }
 
 const CERT: &str = "tls-cert-file";
@@ -130,8 +129,12 @@ const CLIENT_KEY: &str = "tls-client-key-file";
 impl Own {
     fn read(options: &Options) -> Result<Self, Unusable> {
         let provider = provider();
-        let (chain, key) = pair([CERT, KEY], [&options.cert_file, &options.key_file], &provider)?;
-        Ok(Self { provider, chain, key })
+        let certified = pair([CERT, KEY], [&options.cert_file, &options.key_file], &provider)?;
+        Ok(Self { provider, certified })
+    }
+
+    fn resolver(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(Arc::clone(&self.certified).into())
     }
 
     fn for_clients(&self, options: &Options) -> Result<ServerConfig, Unusable> {
@@ -143,19 +146,11 @@ impl Own {
             Demand::No => builder.with_no_client_auth(),
             demand => {
                 let roots = Arc::new(roots(options, "clients must show a certificate (tls-auth-clients)")?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&self.provider));
-                let verifier = match demand {
-                    Demand::Optional => verifier.allow_unauthenticated(),
-                    _ => verifier,
-                };
-                let verifier = verifier.build();
-                let bad = |error: &dyn ToString| Unusable { setting: CA_FILE, why: error.to_string() };
-                builder.with_client_cert_verifier(verifier.map_err(|error| bad(&error))?)
+                let verifier = ClientVerifier::new(roots, demand == Demand::Yes, &self.provider);
+                builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
-        let config = builder.with_single_cert(self.chain.clone(), self.key.clone_key());
-        let mut config =
-            config.map_err(|error| unfit([CERT, KEY], [&options.cert_file, &options.key_file], &error))?;
+        let mut config = builder.with_cert_resolver(self.resolver());
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         if options.session_caching {
@@ -168,35 +163,36 @@ impl Own {
 
     fn for_nodes(&self, options: &Options) -> Result<BetweenNodes, Unusable> {
         let roots = Arc::new(roots(options, "nodes show each other certificates (tls-cluster)")?);
-        files::check(&self.chain, &roots, &self.provider).map_err(|error| {
+        files::check(&self.certified.cert, &roots, &self.provider).map_err(|error| {
             let why = format!("{}: other nodes would refuse it: {}", options.cert_file, describe(&error));
             Unusable { setting: CERT, why }
         })?;
         let bad = |error: &dyn ToString| Unusable { setting: CA_FILE, why: error.to_string() };
         let provider = || Arc::clone(&self.provider);
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
-        let accepts = ServerConfig::builder_with_provider(provider())
+        let mut accepts = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| bad(&error))?
-            .with_client_cert_verifier(verifier.map_err(|error| bad(&error))?)
-            .with_single_cert(self.chain.clone(), self.key.clone_key());
-        let own = [options.cert_file.as_str(), &options.key_file];
-        let mut accepts = accepts.map_err(|error| unfit([CERT, KEY], own, &error))?;
+            .with_client_cert_verifier(Arc::new(ClientVerifier::new(
+                Arc::clone(&roots),
+                true,
+                &self.provider,
+            )))
+            .with_cert_resolver(self.resolver());
         accepts.session_storage = Arc::new(NoServerSessionStorage {});
         accepts.send_tls13_tickets = 0;
 
         let (settings, shown) = match options.client_cert_file.as_str() {
-            "" => ([CERT, KEY], own),
+            "" => ([CERT, KEY], [options.cert_file.as_str(), &options.key_file]),
             other => ([CLIENT_CERT, CLIENT_KEY], [other, &options.client_key_file]),
         };
-        let (chain, key) = pair(settings, shown, &self.provider)?;
+        let certified = pair(settings, shown, &self.provider)?;
+        let verifier = ServerVerifier::new(Some(roots), HostCheck::None, &self.provider);
         let mut connects = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| bad(&error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyServer::new(Some(roots), &self.provider)))
-            .with_client_auth_cert(chain, key)
-            .map_err(|error| unfit(settings, shown, &error))?;
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         connects.resumption = Resumption::disabled();
         Ok(BetweenNodes { accepts: Arc::new(accepts), connects: Arc::new(connects) })
     }
@@ -207,7 +203,7 @@ fn pair(
     settings: [&'static str; 2],
     [certificate, key]: [&str; 2],
     provider: &CryptoProvider,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Unusable> {
+) -> Result<Arc<CertifiedKey>, Unusable> {
     let [of_certificate, of_key] = settings.map(|setting| move |why: String| Unusable { setting, why });
     if certificate.is_empty() {
         return Err(of_certificate("TLS needs a certificate: name its file".into()));
@@ -217,18 +213,7 @@ fn pair(
     }
     let role = if settings[0] == CLIENT_CERT { files::Role::Client } else { files::Role::Server };
     let chain = files::valid_certificates(certificate, role, provider).map_err(of_certificate)?;
-    Ok((chain, files::private_key(key).map_err(of_key)?))
-}
-
-/// The complaint about a key that cannot be used with its certificate.
-fn unfit(settings: [&'static str; 2], [certificate, key]: [&str; 2], error: &Error) -> Unusable {
-    let why = match error {
-        Error::InconsistentKeys(_) => {
-            format!("{key}: this key does not fit the certificate in {certificate}")
-        }
-        error => format!("{key}: this key cannot be used: {error}"),
-    };
-    Unusable { setting: settings[1], why }
+    files::with_key(chain, key, certificate, provider).map_err(of_key)
 }
 
 /// The authorities that the settings name. `demand` says what they are needed for.

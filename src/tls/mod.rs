@@ -6,20 +6,22 @@
 //! A [`Stream`] makes the handshake, which takes a hundred times as long as a short command, and which waits for the
 //! other side: no event loop greets clients. The [`Channel`] that is left then does not wait, and goes to a loop.
 
-mod any_server;
 mod authority;
 mod channel;
 mod client;
 mod connection;
+mod der;
 mod describe;
 mod files;
 mod identity;
+mod leaf;
 mod names;
 mod options;
 mod provider;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod verifier;
 mod waiting;
 
 pub use self::{

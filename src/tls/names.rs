@@ -4,14 +4,15 @@ use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 use yasna::{models::TaggedDerValue, tags::TAG_SEQUENCE};
 
-use super::UserField;
+use super::{UserField, leaf::Leaf};
 
 /// What marks a common name in the subject of a certificate.
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
 /// What this field of a certificate says.
 pub(super) fn users(certificate: &CertificateDer<'_>, field: UserField) -> Vec<String> {
-    let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Vec::new() };
+    let leaf = Leaf::new(certificate);
+    let Ok(certificate) = EndEntityCert::try_from(leaf.readable()) else { return Vec::new() };
     match field {
         UserField::CommonName => common_name(certificate.subject()).into_iter().collect(),
         UserField::Uri => certificate.valid_uri_names().map(str::to_owned).collect(),

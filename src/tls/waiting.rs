@@ -17,16 +17,23 @@ use crate::runtime::lock::lock;
 /// Bytes that are read from a socket at once.
 const READ: usize = 16 << 10;
 
+/// The first byte of a TLS alert. No reply of RESP begins with it.
+const ALERT: u8 = 21;
+
+const USE_TLS: &str = "add --tls for a node, or write the address as rediss://HOST:PORT";
+
 /// The connection. Its handles may be used by several threads: one of them reads.
 pub struct Waiting {
     socket: TcpStream,
     channel: Option<Arc<Mutex<Channel>>>,
+    /// Whether the server has sent anything in plain text.
+    has_replied: bool,
 }
 
 impl Waiting {
     /// Takes over a socket that has just connected to this host, and greets the server if the connection is to be encrypted.
     pub fn connect(socket: TcpStream, host: &str, trust: Option<&Trust>) -> io::Result<Self> {
-        let Some(trust) = trust else { return Ok(Self { socket, channel: None }) };
+        let Some(trust) = trust else { return Ok(Self { socket, channel: None, has_replied: false }) };
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let config = trust.read().map_err(io::Error::other)?;
         let mut channel = Channel::client(Arc::new(config), name).map_err(|error| refused(&error))?;
@@ -38,7 +45,7 @@ impl Waiting {
             answer.clear();
             if !goes_on.map_err(|error| refused(&error))? {
                 sent?;
-                return Ok(Self { socket, channel: Some(Arc::new(Mutex::new(channel))) });
+                return Ok(Self { socket, channel: Some(Arc::new(Mutex::new(channel))), has_replied: false });
             }
             sent?;
             len = (&socket).read(&mut received).map_err(|error| match error.kind() {
@@ -53,7 +60,11 @@ impl Waiting {
 
     /// Another handle of the connection.
     pub fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { socket: self.socket.try_clone()?, channel: self.channel.clone() })
+        Ok(Self {
+            socket: self.socket.try_clone()?,
+            channel: self.channel.clone(),
+            has_replied: self.has_replied,
+        })
     }
 
     /// Ends the connection, whoever uses it.
@@ -61,11 +72,33 @@ impl Waiting {
         // It may have ended already.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
+
+    /// Reads without TLS. A port that expects TLS answers plain text with an alert, or closes the connection.
+    fn read_plain(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let read = self.socket.read(out);
+        if self.has_replied || out.is_empty() {
+            return read;
+        }
+        let closed = || {
+            io::Error::other(format!("it has closed the connection. If this port requires TLS, {USE_TLS}"))
+        };
+        match read {
+            Ok(0) => Err(closed()),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Err(closed()),
+            Ok(_) if out[0] == ALERT => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, format!("this port requires TLS: {USE_TLS}")))
+            }
+            read => {
+                self.has_replied = read.is_ok();
+                read
+            }
+        }
+    }
 }
 
 impl Read for Waiting {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let Some(channel) = &self.channel else { return self.socket.read(out) };
+        let Some(channel) = &self.channel else { return self.read_plain(out) };
         let mut read = 0;
         let mut take = |plain: &[u8]| {
             let len = plain.len().min(out.len() - read);

@@ -134,6 +134,7 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         }
         return Ok(if was { Done::Logged } else { Done::Unchanged });
     }
+    let payload = &*dump::portable(payload, &decoded);
     put(&mut edit, decoded, limits);
     edit.set_deadline(deadline);
     match options.age {

@@ -201,6 +201,14 @@ impl<'a, R: Read> Copier<'a, R> {
         Ok(())
     }
 
+    /// Copies a value of the type [`types::PATH_HASH`]: paths, each with its fields and values.
+    pub(super) fn path_hash(&mut self) -> Result<(), Error> {
+        self.times(|this| {
+            this.text()?;
+            this.times(|this| this.texts(2))
+        })
+    }
+
     /// Copies data of a module up to its end. Each part of it tells its type.
     pub(super) fn module_data(&mut self) -> Result<(), Error> {
         loop {

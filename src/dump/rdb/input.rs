@@ -41,6 +41,15 @@ pub enum Why {
     /// The format has a version that this server does not read.
     #[error("the file has version {0} of the format, which is not known here")]
     Version(String),
+    /// The file uses a feature of the format that this server does not read.
+    #[error("the file has {0}, which is not supported")]
+    Unsupported(String),
+    /// The whole file is compressed, as Valkey 9.2 can do.
+    #[error(
+        "the file is compressed as a whole, which is not supported: run CONFIG SET rdbcompression yes on its server, and \
+         save it again"
+    )]
+    Compressed,
     /// The checksum at the end is wrong.
     #[error("the checksum is wrong: the file is damaged")]
     Checksum,

@@ -15,11 +15,13 @@
 //! | --- | --- |
 //! | [`input`] | bytes, positions, the checksum |
 //! | [`extent`] | where a value ends |
+//! | [`templates`] | hashes that are converted while they are read |
 //! | [`reader`], [`writer`] | the parts of a file |
 
 mod extent;
 mod input;
 mod reader;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -46,12 +48,16 @@ pub fn section<R: Read>(bytes: R, checksum: u64) -> Result<Reader<impl Read>, Er
 
 /// What a byte means that begins neither a value nor a key.
 mod marks {
+    /// The field names that hashes share; in files of Valkey, a command that was run while the file was written.
+    pub(super) const HASH_TEMPLATE: u8 = 242;
     /// Data that a module has added to the next key; in files of Valkey, slots that are being imported.
     pub(super) const KEY_META: u8 = 243;
     /// How many keys the next slot has.
     pub(super) const SLOT_INFO: u8 = 244;
     /// A library of functions.
     pub(super) const LIBRARY: u8 = 245;
+    /// A library of functions, as release candidates of Redis 7.0 wrote it.
+    pub(super) const EARLY_LIBRARY: u8 = 246;
     /// Data of a module that belongs to no key.
     pub(super) const MODULE_AUX: u8 = 247;
     /// For how many seconds the next key was not used.

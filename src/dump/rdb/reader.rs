@@ -7,8 +7,16 @@ use super::{
     extent::Copier,
     input::{Error, Input, Why},
     marks,
+    templates::Templates,
 };
-use crate::dump::{NEWEST, VALKEY_9, foreign, seal, stream, types, wire};
+use crate::dump::{
+    NEWEST, NEWEST_VALKEY, REDIS_7_4, VALKEY_9, VERSION, foreign,
+    portable::{plain_hash, portable_version},
+    seal, stream, types, wire,
+};
+
+/// Bytes of a key that an error shows.
+const NAME_SHOWN: usize = 100;
 
 /// What a file has, in the order in which it stands there.
 #[derive(Debug, PartialEq)]
@@ -73,6 +81,7 @@ pub struct Reader<R> {
     extensions: Vec<u8>,
     /// Bytes of strings as they stand in the file.
     scratch: Vec<u8>,
+    pub(super) templates: Templates,
 }
 
 impl<R: Read> Reader<R> {
@@ -87,15 +96,15 @@ impl<R: Read> Reader<R> {
         let (digits, is_valkey) = match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
             (Some(digits), _) => (digits, false),
             (_, Some(digits)) => (digits, true),
+            _ if header.starts_with(b"VCS") => return Err(start(Why::Compressed)),
             _ => return Err(start(Why::NoRdb)),
         };
         let digits = String::from_utf8_lossy(digits);
-        let version = digits.parse().ok();
-        match version
-            .filter(|version| if is_valkey { *version == VALKEY_9 } else { (1..=NEWEST).contains(version) })
-        {
+        let known = if is_valkey { VALKEY_9..=NEWEST_VALKEY } else { 1..=NEWEST };
+        match digits.parse().ok().filter(|version| known.contains(version)) {
             Some(version) => {
-                Ok(Self { input, version, db: 0, dated: None, extensions: Vec::new(), scratch: Vec::new() })
+                let (extensions, scratch, templates) = Default::default();
+                Ok(Self { input, version, db: 0, dated: None, extensions, scratch, templates })
             }
             None => {
                 let name = if is_valkey { "Valkey's " } else { "" };
@@ -154,7 +163,16 @@ impl<R: Read> Reader<R> {
                     self.len()?;
                     self.copier().module_data()?;
                 }
-                marks::KEY_META if self.version == VALKEY_9 => {
+                marks::EARLY_LIBRARY => {
+                    let what = "functions in the format of a release candidate of Redis 7.0";
+                    return Err(self.error(Why::Unsupported(what.into())));
+                }
+                marks::HASH_TEMPLATE if self.is_of_valkey() => {
+                    let what = "commands between its keys (a forkless full sync of Valkey)";
+                    return Err(self.error(Why::Unsupported(what.into())));
+                }
+                marks::HASH_TEMPLATE => self.template()?,
+                marks::KEY_META if self.is_of_valkey() => {
                     return Err(self
                         .input
                         .error(Why::Damaged("slots were on their way to the server that wrote it")));
@@ -187,6 +205,23 @@ impl<R: Read> Reader<R> {
         let name = self.text()?;
         let dated = self.dated.take();
         let extensions = std::mem::take(&mut self.extensions);
+        // From 22 on, Redis and Valkey give the same numbers to different types.
+        match kind {
+            types::PATH_HASH if self.is_of_valkey() => {
+                self.copier().path_hash()?;
+                return Ok(Item::Foreign { db, name, why: foreign::PATH_HASH.into() });
+            }
+            types::HASH_METADATA.. if self.is_of_valkey() => return Err(self.unknown_type(kind, &name)),
+            types::HASH_2 if (REDIS_7_4..=NEWEST).contains(&self.version) => {
+                return Err(self.unknown_type(kind, &name));
+            }
+            _ => {}
+        }
+        if let Some(pairs) = self.converted_hash(kind)? {
+            let mut payload = plain_hash(&pairs);
+            seal(&mut payload, VERSION);
+            return Ok(Item::Key(Key { db, name, deadline, value: Value::Payload(payload) }));
+        }
         if kind == types::MODULE_2 {
             let module = self.len()?;
             self.copier().module_data()?;
@@ -206,16 +241,32 @@ impl<R: Read> Reader<R> {
             return Ok(Item::Foreign { db, name, why: "its value has more than 4 GiB".into() });
         }
         if !is_known {
-            return Err(self.input.error(Why::Damaged("a key has a value of an unknown type")));
+            return Err(self.unknown_type(kind, &name));
         }
         payload.extend(extensions);
         let (payload, version) = match dated {
             Some(dated) => (dated, VALKEY_9),
-            None => (payload, self.version),
+            None => (payload, portable_version(self.version)),
         };
         let mut payload = payload;
         seal(&mut payload, version);
         Ok(Item::Key(Key { db, name, deadline, value: Value::Payload(payload) }))
+    }
+
+    fn is_of_valkey(&self) -> bool {
+        self.version >= VALKEY_9
+    }
+
+    /// The end of a value of an unknown type cannot be found, so the rest of the file is unreadable.
+    fn unknown_type(&self, kind: u8, name: &[u8]) -> Error {
+        // In a damaged file, the name may be any bytes of any length.
+        let name = name[..name.len().min(NAME_SHOWN)].escape_ascii();
+        self.error(Why::Unsupported(format!("a value of the unknown type {kind} at the key '{name}'")))
+    }
+
+    /// An error at the current position.
+    pub(super) fn error(&self, why: Why) -> Error {
+        self.input.error(why)
     }
 
     /// Copies to `scratch`.
@@ -224,11 +275,11 @@ impl<R: Read> Reader<R> {
         Copier::new(&mut self.input, &mut self.scratch)
     }
 
-    fn len(&mut self) -> Result<u64, Error> {
+    pub(super) fn len(&mut self) -> Result<u64, Error> {
         self.copier().len()
     }
 
-    fn text(&mut self) -> Result<Vec<u8>, Error> {
+    pub(super) fn text(&mut self) -> Result<Vec<u8>, Error> {
         self.copier().text()?;
         let mut reader = wire::Reader::new(&self.scratch, usize::MAX);
         match reader.text() {

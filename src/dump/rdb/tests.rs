@@ -149,10 +149,10 @@ fn only_known_versions_are_read() {
     }
     assert_eq!(read(&format!("VALKEY{VALKEY_9:03}")).unwrap(), 1);
     for (header, told) in [
-        ("REDIS0015", "version 0015"),
+        ("REDIS0016", "version 0016"),
         ("REDIS0080", "version 0080"),
         ("REDIS00x1", "version 00x1"),
-        ("VALKEY081", "version Valkey's 081"),
+        ("VALKEY082", "version Valkey's 082"),
         ("PK\x03\x04 zip!", "no RDB file"),
         ("", "no RDB file"),
     ] {

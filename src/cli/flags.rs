@@ -1,0 +1,106 @@
+//! Every setting as a flag of `ringfort server`, in the forms that `redis-server` takes.
+//!
+//! The common settings are declared in [`super::server`], with their help. [`Others`] adds a hidden flag for every other
+//! name. [`joined`] first rewrites the command line so that each flag has exactly one value.
+
+use std::{ffi::OsString, net::IpAddr};
+
+use clap::{Arg, ArgAction, ArgMatches, Command, Error, FromArgMatches};
+
+use crate::config::names;
+
+/// Settings that take all words up to the next flag.
+const LISTS: &[&str] = &[
+    "client-output-buffer-limit",
+    "latency-tracking-info-percentiles",
+    "loadmodule",
+    "oom-score-adj-values",
+    "rename-command",
+    "replicaof",
+    "sentinel-masters",
+    "shutdown-on-sigint",
+    "shutdown-on-sigterm",
+    "slaveof",
+    "slot-rule",
+    "tls-protocols",
+    "user",
+];
+
+/// The group of the hidden flags.
+const GROUP: &str = "other-settings";
+
+/// The hidden flags that were given, in their order: name and value.
+#[derive(Debug, Default)]
+pub(super) struct Others(pub(super) Vec<(&'static str, String)>);
+
+impl clap::Args for Others {
+    fn augment_args(command: Command) -> Command {
+        let is_declared = |name: &&str| command.get_arguments().any(|flag| flag.get_long() == Some(name));
+        let others: Vec<_> = names().into_iter().filter(|name| !is_declared(name)).collect();
+        let flag = |name: &&'static str| Arg::new(*name).long(*name).action(ArgAction::Append).hide(true);
+        command.args(others.iter().map(flag)).group(clap::ArgGroup::new(GROUP).multiple(true).args(others))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Others {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
+        let given: Vec<_> = matches.get_many::<clap::Id>(GROUP).into_iter().flatten().collect();
+        let mut flags = Vec::new();
+        for name in names().into_iter().filter(|name| given.iter().any(|id| *id == name)) {
+            let values = matches.get_many::<String>(name).into_iter().flatten();
+            let places = matches.indices_of(name).into_iter().flatten();
+            flags.extend(places.zip(values).map(|(place, value)| (place, name, value.clone())));
+        }
+        flags.sort();
+        Ok(Self(flags.into_iter().map(|(_, name, value)| (name, value)).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        self.0.extend(Self::from_arg_matches(matches)?.0);
+        Ok(())
+    }
+}
+
+/// Rewrites each setting on the command line of `ringfort server` as `--name=value`. So `--save 60 1`, `--save` alone,
+/// `"--port 7000"` as one argument, and values that begin with `-` all work.
+pub(super) fn joined(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut rest = arguments.peekable();
+    let mut joined: Vec<_> = rest.by_ref().take(2).collect();
+    let known = if joined.get(1).is_some_and(|command| command == "server") { names() } else { Vec::new() };
+    while let Some(argument) = rest.next() {
+        let flag = argument.to_str().and_then(|text| text.strip_prefix("--")).unwrap_or_default();
+        let (name, inline) = flag.split_once(' ').map_or((flag, None), |(name, value)| (name, Some(value)));
+        let Some(name) = known.iter().find(|known| known.eq_ignore_ascii_case(name)) else {
+            joined.push(argument);
+            continue;
+        };
+        let mut values: Vec<String> = inline.iter().map(|value| value.trim_matches('"').to_owned()).collect();
+        while let Some(word) = rest.peek().and_then(|word| word.to_str())
+            && !word.starts_with("--")
+            && (values.is_empty() || continues(name, word))
+        {
+            values.push(word.to_owned());
+            rest.next();
+        }
+        // Clap reports a missing value.
+        let is_complete = !values.is_empty() || *name == "save";
+        joined.push(if is_complete { format!("--{name}={}", values.join(" ")).into() } else { argument });
+    }
+    joined
+}
+
+/// Whether `word` is one more value of a setting, and not the name of the configuration file or the flag `-p`.
+fn continues(name: &str, word: &str) -> bool {
+    match name {
+        "save" => word.bytes().all(|byte| byte.is_ascii_digit()),
+        "bind" => {
+            let address = word.trim_start_matches('-');
+            matches!(address, "*" | "::*" | "localhost") || address.parse::<IpAddr>().is_ok()
+        }
+        _ => LISTS.contains(&name) && word != "-p",
+    }
+}

@@ -1,0 +1,259 @@
+//! Finds the files that `ringfort restore` loads from a path.
+//!
+//! A directory may hold several versions of the same data, such as `dump.rdb` beside `appendonlydir`. Redis chooses by its
+//! setting `appendonly`, which the directory does not record, so such a directory is refused.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use super::aof;
+use crate::{
+    dump::manifest::{self, Manifest, Section},
+    env::files,
+};
+
+/// The directory of snapshots in a node's data directory.
+const SNAPSHOTS: &str = "snapshots";
+
+/// The files that make up a backup.
+#[derive(Debug, Default)]
+pub(super) struct Backup {
+    /// In the order in which they are loaded.
+    pub(super) parts: Vec<Part>,
+    /// A description of each thing that should be there and is not.
+    pub(super) missing: Vec<String>,
+}
+
+/// A file of a backup.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) file: PathBuf,
+    /// The shards to load, if a newer snapshot has the others. `None`: the whole file.
+    pub(super) sections: Option<Vec<Section>>,
+}
+
+/// One version of the data in a directory.
+enum Candidate {
+    /// RDB files, or append-only files without a manifest: one for each server.
+    Files(Vec<PathBuf>),
+    /// The manifest of an append-only file in several parts.
+    AppendOnly(PathBuf),
+    /// The directories of snapshots.
+    Snapshots(Vec<PathBuf>),
+}
+
+impl Backup {
+    /// Finds the files at `path`. Without `partial`, nothing may be missing.
+    pub(super) fn find(path: &Path, partial: bool) -> Result<Self, String> {
+        let backup = if fs::metadata(path).map_err(about(path))?.is_dir() {
+            Self::of_directory(path)?
+        } else if is_aof_manifest(path) {
+            Self::of_aof_manifest(path)?
+        } else {
+            Self::of_files(vec![path.to_owned()])
+        };
+        match backup.missing.first() {
+            Some(first) if !partial => Err(format!("{first}. --partial restores the rest")),
+            _ => Ok(backup),
+        }
+    }
+
+    fn of_directory(directory: &Path) -> Result<Self, String> {
+        let entries = entries(directory)?;
+        if directory.join(manifest::FILE).is_file() {
+            return Self::of_snapshot(directory, &entries);
+        }
+        let mut candidates = candidates(&entries)?;
+        if candidates.len() > 1 {
+            let names: Vec<_> = candidates.iter().map(Candidate::describe).collect();
+            return Err(format!(
+                "{} holds several versions of the data:\n  {}\nName the one to restore. With `appendonly yes`, Redis \
+                 loads the append-only file and ignores the RDB file",
+                directory.display(),
+                names.join("\n  ")
+            ));
+        }
+        match candidates.pop() {
+            Some(Candidate::Files(files)) => Ok(Self::of_files(files)),
+            Some(Candidate::AppendOnly(manifest)) => Self::of_aof_manifest(&manifest),
+            Some(Candidate::Snapshots(directories)) => Self::of_snapshots(&directories),
+            None => Err(format!(
+                "{}: there is no .rdb and no .aof file in this directory, and no snapshot",
+                directory.display()
+            )),
+        }
+    }
+
+    fn of_files(files: Vec<PathBuf>) -> Self {
+        let parts = files.into_iter().map(|file| Part { file, sections: None }).collect();
+        Self { parts, missing: Vec::new() }
+    }
+
+    fn of_aof_manifest(manifest: &Path) -> Result<Self, String> {
+        let names = aof::files(&files::read(manifest).map_err(about(manifest))?);
+        let names = names.map_err(|why| format!("{}, {why}", manifest.display()))?;
+        if names.is_empty() {
+            return Err(format!("{}: this manifest names no file", manifest.display()));
+        }
+        let mut backup = Self::default();
+        for name in names {
+            backup.add(manifest.with_file_name(name), None);
+        }
+        Ok(backup)
+    }
+
+    /// One snapshot, which may have only the shards of one node. `entries` are the files in its directory.
+    fn of_snapshot(directory: &Path, entries: &[PathBuf]) -> Result<Self, String> {
+        let manifest = Manifest::read(directory).map_err(|error| error.to_string())?;
+        let mut backup = Self::default();
+        for file in &manifest.files {
+            backup.add(directory.join(&file.name), None);
+        }
+        // If snapshots that nodes have saved separately are merged, one manifest replaces the others.
+        let is_unlisted =
+            |entry: &&PathBuf| has_end(entry, ".rdb") && backup.parts.iter().all(|part| part.file != **entry);
+        if manifest.shards_in_it().count() < manifest.shards.into()
+            && let Some(file) = entries.iter().find(is_unlisted)
+        {
+            backup.missing.push(format!(
+                "{} belongs to another snapshot than the manifest beside it: keep each snapshot in its own directory, \
+                 and name their parent",
+                file.display()
+            ));
+        }
+        Ok(backup)
+    }
+
+    /// Takes each shard from the newest snapshot that has it, as a cluster does when it restarts.
+    fn of_snapshots(directories: &[PathBuf]) -> Result<Self, String> {
+        let mut snapshots = Vec::new();
+        for directory in directories {
+            snapshots.push((directory, Manifest::read(directory).map_err(|error| error.to_string())?));
+        }
+        snapshots.sort_by(|(_, one), (_, other)| other.place().cmp(&one.place()));
+        let Some((path, newest)) = snapshots.first() else { return Ok(Self::default()) };
+        if let Some((other, _)) = snapshots.iter().find(|(_, other)| other.cluster != newest.cluster) {
+            let (path, other) = (path.display(), other.display());
+            return Err(format!(
+                "{path} and {other} are snapshots of different clusters: name the one to restore"
+            ));
+        }
+        let (mut backup, mut covered) = (Self::default(), BTreeSet::new());
+        // Under another slot rule, a shard holds other keys.
+        for (directory, manifest) in snapshots.iter().filter(|(_, other)| other.slot_rule == newest.slot_rule)
+        {
+            for file in &manifest.files {
+                let needed: Vec<_> =
+                    file.sections.iter().filter(|section| covered.insert(section.shard)).cloned().collect();
+                if manifest.id == newest.id {
+                    backup.add(directory.join(&file.name), None);
+                } else if !needed.is_empty() {
+                    backup.add(directory.join(&file.name), Some(needed));
+                }
+            }
+        }
+        if covered.len() < newest.shards.into() {
+            backup.missing.push(format!(
+                "the snapshots have only {} of {} shards: copy those of all nodes into one directory",
+                covered.len(),
+                newest.shards
+            ));
+        }
+        Ok(backup)
+    }
+
+    /// Adds a file that a manifest names.
+    fn add(&mut self, file: PathBuf, sections: Option<Vec<Section>>) {
+        if file.is_file() {
+            self.parts.push(Part { file, sections });
+        } else {
+            self.missing.push(format!("{} is not there, but the manifest names it", file.display()));
+        }
+    }
+}
+
+impl Candidate {
+    fn describe(&self) -> String {
+        let list = |paths: &[PathBuf]| {
+            paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
+        };
+        match self {
+            Self::Files(paths) | Self::Snapshots(paths) => list(paths),
+            Self::AppendOnly(manifest) => manifest.display().to_string(),
+        }
+    }
+}
+
+/// The versions of the data among the entries of a directory, and one level below it.
+fn candidates(entries: &[PathBuf]) -> Result<Vec<Candidate>, String> {
+    let aof_manifests = |entries: &[PathBuf]| -> Vec<_> {
+        entries.iter().filter(|entry| is_aof_manifest(entry)).cloned().map(Candidate::AppendOnly).collect()
+    };
+    let mut found = aof_manifests(entries);
+    if !found.is_empty() {
+        // The other files are their parts, or are left over from a rewrite.
+        return Ok(found);
+    }
+    for end in [".rdb", ".aof"] {
+        let is_data = |entry: &&PathBuf| has_end(entry, end) && entry.is_file() && !is_unfinished(entry);
+        let files: Vec<_> = entries.iter().filter(is_data).cloned().collect();
+        if let Some(part) = files.iter().find(|file| has_end(file, ".incr.aof")) {
+            return Err(format!(
+                "{} is a part of an append-only file whose manifest is missing",
+                part.display()
+            ));
+        }
+        if !files.is_empty() {
+            found.push(Candidate::Files(files));
+        }
+    }
+    let is_snapshot = |entry: &Path| entry.join(manifest::FILE).is_file();
+    let mut snapshots = Vec::new();
+    for directory in entries.iter().filter(|entry| entry.is_dir() && !entry.ends_with("lost+found")) {
+        let below = self::entries(directory)?;
+        found.extend(aof_manifests(&below));
+        if is_snapshot(directory) {
+            snapshots.push(directory.clone());
+        } else if directory.ends_with(SNAPSHOTS) {
+            snapshots.extend(below.into_iter().filter(|entry| is_snapshot(entry)));
+        }
+    }
+    if !snapshots.is_empty() {
+        found.push(Candidate::Snapshots(snapshots));
+    }
+    Ok(found)
+}
+
+/// The entries of a directory, sorted by name, without hidden ones.
+fn entries(directory: &Path) -> Result<Vec<PathBuf>, String> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(directory).map_err(about(directory))? {
+        let entry = entry.map_err(about(directory))?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            entries.push(entry.path());
+        }
+    }
+    entries.sort();
+    Ok(entries)
+}
+
+fn is_aof_manifest(file: &Path) -> bool {
+    has_end(file, ".manifest") && !is_unfinished(file)
+}
+
+/// Whether Redis was still writing the file: it renames a file when it is complete.
+fn is_unfinished(file: &Path) -> bool {
+    file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"temp-"))
+}
+
+/// Whether the name of a file has this end.
+pub(super) fn has_end(file: &Path, end: &str) -> bool {
+    file.to_string_lossy().ends_with(end)
+}
+
+fn about(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

@@ -1,0 +1,203 @@
+"""`ringfort restore`: which files of a directory it loads, its exit status, and the oldest and newest RDB formats."""
+
+import json
+import shutil
+import struct
+import subprocess
+
+import pytest
+
+from foreign import pairs, running
+from nodes import CLUSTER_DOOR, PATIENCE, Cluster, Connection, ErrorReply, binary
+
+ARGUMENTS = ["--lease-ms", "5000", "--shards", "8"]
+ZIPMAP = b"\x02\x01f\x01\x02v??\x04long\xfe" + struct.pack("<I", 300) + b"\x00" + b"x" * 300 + b"\xff"
+
+
+@pytest.fixture(scope="module")
+def target():
+    with Cluster(1, arguments=ARGUMENTS) as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest.fixture
+def here(target):
+    with target.connect() as connection:
+        assert connection("FLUSHALL") == "OK"
+        yield connection
+
+
+@pytest.fixture
+def restore(target):
+    def run(path, *options):
+        command = [binary(), "restore", path, "--node", target.name, *options]
+        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+
+    return run
+
+
+def text(value):
+    return (bytes([len(value)]) if len(value) < 64 else struct.pack(">H", 0x4000 | len(value))) + value
+
+
+def listpack(*elements):
+    """Of short strings and of integers below 128."""
+    encoded = [bytes([one]) if isinstance(one, int) else bytes([0x80 | len(one)]) + one for one in elements]
+    body = b"".join(one + bytes([len(one)]) for one in encoded)
+    return text(struct.pack("<IH", len(body) + 7, len(elements)) + body + b"\xff")
+
+
+def rdb(folder, header, *records):
+    """A file without a checksum."""
+    file = folder / "dump.rdb"
+    file.write_bytes(header + b"".join(records) + b"\xff" + bytes(8))
+    return file
+
+
+def sealed(body, version):
+    """A payload of DUMP."""
+    payload, crc = body + struct.pack("<H", version), 0
+    for byte in payload:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (0x95AC9329AC4BC9B5 if crc & 1 else 0)
+    return payload + struct.pack("<Q", crc)
+
+
+def commands(*lines):
+    words = [line.encode().split() for line in lines]
+    return b"".join(b"*%d\r\n" % len(one) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in one) for one in words)
+
+
+def test_an_rdb_file_beside_an_append_only_file_is_refused_with_both_names(here, restore):
+    arguments = ["--appendonly", "yes", "--appendfsync", "always", "--appenddirname", "log", "--appendfilename", "a b"]
+    with running(arguments=arguments) as source, source.connect() as there:
+        there.pipeline([("SET", "k", "old"), ("SET", "gone", 1), ("SAVE",), ("SET", "k", "new"), ("DEL", "gone")])
+        manifest, dump = source.data / "log" / "a b.manifest", source.data / "dump.rdb"
+        done = restore(source.data)
+        assert done.returncode == 1 and str(manifest) in done.stderr and str(dump) in done.stderr
+        assert here("DBSIZE") == 0
+        dump.rename(source.data / "temp-17.rdb")
+        for path in (manifest, manifest.parent, source.data):
+            assert restore(path).returncode == 0
+            assert here.pipeline([("MGET", "k", "gone"), ("FLUSHALL",)]) == [[b"new", None], "OK"]
+
+
+@pytest.mark.parametrize(
+    ("files", "error"),
+    [
+        ({"dump.rdb": b"REDIS0003\xff", "appendonly.aof": commands("SET k v")}, "several versions"),
+        ({"a.1.base.rdb": b"REDIS0003\xff", "a.1.incr.aof": commands("SET k v")}, "manifest is missing"),
+        ({"a.aof.manifest": b""}, "names no file"),
+        ({"a.aof.manifest": b"file a seq 1 type b\nfile b se", "a": b""}, "line 2"),
+        ({"dump.rdb": b""}, "no RDB file"),
+        ({"dump.rdb": b"VCS\x01\x01\x00\x01" + bytes(20)}, "compressed"),
+    ],
+)
+def test_a_directory_that_is_ambiguous_or_incomplete_is_refused(here, restore, tmp_path, files, error):
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+    done = restore(tmp_path)
+    assert done.returncode == 1 and error in done.stderr, done.stderr
+    assert here("DBSIZE") == 0
+
+
+def test_skipped_keys_and_commands_fail_the_restore_unless_it_is_partial(here, restore, tmp_path):
+    path_hash = b"\x17" + text(b"skipped") + b"\x01" + text(b"/a") + b"\x01" + text(b"f") + text(b"v")
+    aof = tmp_path / "appendonly.aof"
+    aof.write_bytes(commands("JSON.SET skipped $ 1", "SET k v"))
+    for file in (rdb(tmp_path, b"VALKEY081", path_hash, b"\x00\x01k\x01v"), aof):
+        for options, status in (([], 1), (["--partial"], 0)):
+            done = restore(file, *options)
+            assert done.returncode == status and "skipped: " in done.stdout, done
+            assert here.pipeline([("KEYS", "*"), ("FLUSHALL",)]) == [[b"k"], "OK"]
+
+
+def test_a_backup_of_all_nodes_gives_the_newest_version_of_each_shard(here, restore, tmp_path):
+    keys = [f"key:{number}" for number in range(100)]
+    backup = tmp_path / "backup"
+    with Cluster(2, arguments=ARGUMENTS) as cluster, cluster.nodes[0].connect(PATIENCE) as there:
+        there.pipeline([("SET", key, "old") for key in keys])
+        assert there("SAVE") == "OK"
+        for node in cluster.nodes:
+            shutil.copytree(node.data / "snapshots", backup, dirs_exist_ok=True)
+        (whole,) = backup.iterdir()
+        assert restore(backup).returncode == 0
+        assert here.pipeline([("MGET", *keys), ("FLUSHALL",)]) == [[b"old"] * 100, "OK"]
+
+        # One node saves its own shards again, after some keys were deleted and the others changed.
+        there.pipeline([("DEL", *keys[:50]), *(("SET", key, "new") for key in keys[50:])])
+        with Connection(cluster.nodes[0].door(CLUSTER_DOOR), PATIENCE) as own:
+            assert own("SAVE") == "OK"
+            is_own = [not isinstance(own("GET", key), ErrorReply) for key in keys]
+        shutil.copytree(cluster.nodes[0].data / "snapshots", backup, dirs_exist_ok=True)
+    assert restore(backup).returncode == 0
+    expected = [(None if number < 50 else b"new") if is_own[number] else b"old" for number in range(100)]
+    assert here.pipeline([("MGET", *keys), ("FLUSHALL",)]) == [expected, "OK"]
+
+    manifest = whole / "manifest.json"
+    manifest.write_text(json.dumps({**json.loads(manifest.read_text()), "cluster": "0" * 40}))
+    assert "different clusters" in restore(backup).stderr
+    shutil.rmtree(whole)
+    done = restore(backup)
+    assert done.returncode == 1 and "of 8 shards" in done.stderr
+    assert here("DBSIZE") == 0
+
+
+def test_zipmaps_and_template_hashes_are_loaded_from_files(here, restore, tmp_path):
+    assert restore(rdb(tmp_path, b"REDIS0006", b"\x09\x01z" + text(ZIPMAP))).returncode == 0
+    assert pairs(here("HGETALL", "z")) == {b"f": b"v", b"long": b"x" * 300}
+    records = [
+        b"\xf2\x00\x01" + text(b"other"),
+        b"\xf2\x05\x02" + text(b"age") + text(b"name"),
+        b"\xfe\x00\xfc" + struct.pack("<Q", 4_000_000_000_000),
+        b"\x1e\x01a" + listpack(5, 42, b"ann"),
+        b"\x20\x01b\x05\xc0\x2a" + text(b"ann"),
+        b"\x1d\x01c\x00" + listpack(b"age", b"name") + listpack(0, 42, b"ann"),
+        b"\x1f\x01d\x01\x02" + text(b"age") + text(b"name") + b"\xc0\x2a" + text(b"ann"),
+        b"\x10\x01e" + listpack(b"age", 42, b"name", b"ann"),
+    ]
+    done = restore(rdb(tmp_path, b"REDIS0015", *records), "--replace")
+    assert done.returncode == 0, done.stderr
+    assert [pairs(here("HGETALL", key)) for key in "abcde"] == [{b"age": b"42", b"name": b"ann"}] * 5
+    assert here("PEXPIRETIME", "a") == 4_000_000_000_000
+
+
+def test_deadlines_of_fields_are_loaded_from_valkey_9_2(here, restore, tmp_path):
+    record = b"\x16\x01h\x01\x01f\x01v" + struct.pack("<Q", 4_000_000_000_000)
+    assert restore(rdb(tmp_path, b"VALKEY081", record)).returncode == 0
+    assert here("HPEXPIRETIME", "h", "FIELDS", 1, "f") == [4_000_000_000_000]
+
+
+@pytest.mark.parametrize(
+    ("header", "record", "error"),
+    [
+        (b"REDIS0016", b"", "version 0016"),
+        (b"VALKEY082", b"", "version Valkey's 082"),
+        (b"REDIS0015", b"\x21\x04rate\x00", "unknown type 33 at the key 'rate'"),
+        (b"VALKEY081", b"\x18\x01s\x00", "unknown type 24 at the key 's'"),
+        (b"VALKEY081", b"\xf2", "forkless"),
+        (b"REDIS0015", b"\x20\x01h\x05\x01v", "undefined template"),
+        (b"REDIS0015", b"\xf2\x00\x01\x01f\x1e\x01h" + listpack(0, 1, 2), "do not match"),
+    ],
+)
+def test_what_is_unknown_in_a_file_is_named(here, restore, tmp_path, header, record, error):
+    done = restore(rdb(tmp_path, header, b"\x00\x01k\x01v", record))
+    assert done.returncode == 1 and error in done.stderr, done.stderr
+    assert here("DBSIZE") == 0
+
+
+def test_the_command_restore_takes_zipmaps_and_template_hashes(here):
+    for body, version in [
+        (b"\x09" + text(b"\x01\x01f\x01\x001\xff"), 6),
+        (b"\x1d\x00" + listpack(b"f") + listpack(3, 1), 15),
+        (b"\x1f\x01\x01\x01f\xc0\x01", 15),
+        (b"\x04\x01\x01f\x011", 81),
+    ]:
+        assert here("RESTORE", "h", 0, sealed(body, version), "REPLACE") == "OK"
+        assert here("HGETALL", "h") == [b"f", b"1"]
+    malformed = [b"\x09" + text(ZIPMAP[:end]) for end in (0, 1, 3, 5, 7, 15, 100, -1)]
+    malformed += [b"\x09" + text(b"\x03" + ZIPMAP[1:]), b"\x09\x02\x00\xff", b"\x1e" + listpack(0, 1)]
+    malformed += [b"\x1d\x00" + listpack(b"f") + values for values in (listpack(), listpack(0), listpack(b"x", 1))]
+    for body in malformed:
+        assert str(here("RESTORE", "bad", 0, sealed(body, 15))) == "ERR Bad data format", body

@@ -1,0 +1,120 @@
+"""Settings from files of any editor, from flags as redis-server takes them, from the environment, and from tools
+that set what only Redis has."""
+
+import subprocess
+
+import pytest
+
+from foreign import pairs, running, servers
+from nodes import PATIENCE, Cluster, Connection, ErrorReply, binary
+
+
+@pytest.fixture
+def start():
+    """Starts a node with these arguments and variables, and returns it."""
+    with Cluster(0) as cluster:
+
+        def run(*arguments, password=None, **variables):
+            node = cluster.new()
+            node.prefix = ["env", *(f"{name}={value}" for name, value in variables.items())]
+            node.run(cluster.executable, "--shards", "4", *map(str, arguments))
+            node.password = password
+            node.until_answers()
+            return node
+
+        yield run
+
+
+def settings(node, *names):
+    with node.connect() as connection:
+        return {name.decode(): value.decode() for name, value in pairs(connection("CONFIG", "GET", *names)).items()}
+
+
+def refusal(folder, *arguments):
+    done = subprocess.run(
+        [binary(), "server", *arguments], cwd=folder, capture_output=True, text=True, timeout=PATIENCE
+    )
+    assert done.returncode != 0
+    return done.stderr
+
+
+@pytest.mark.parametrize(
+    ("end", "encoding"), [("\r", "utf-8"), ("\r", "utf-16"), ("\r\r\n\ufeff", "utf-8-sig"), ("\u2028", "utf-8")]
+)
+def test_files_are_read_with_any_line_ends(start, tmp_path, end, encoding):
+    users, file = tmp_path / "users.acl", tmp_path / "redis.conf"
+    users.write_bytes(end.join(["# users", "user ann on >a +ping", "user bob on >b +ping", ""]).encode(encoding))
+    file.write_bytes(end.join(["# our cache", "timeout 7", f"aclfile {users}", "\x1a"]).encode(encoding))
+    node = start(file)
+    assert settings(node, "timeout") == {"timeout": "7"}
+    with Connection(node.address) as connection:
+        assert connection.pipeline([("AUTH", "ann", "a"), ("AUTH", "bob", "b")]) == ["OK", "OK"]
+
+
+def test_a_file_of_redis_keeps_its_passwords_and_the_log_names_what_differs(start, tmp_path):
+    file = tmp_path / "redis.conf"
+    lines = [r'requirepass "\xc3\xa4\x41\b"', r"masterauth 'a\b\'c'", "lookahead 8", "replica-priority 0"]
+    file.write_text("\n".join([*lines, "log-format legacy"]))
+    (tmp_path / "dump.rdb").touch()
+    node = start(file, "--dir", tmp_path, password="äA\b")
+    assert settings(node, "masterauth", "lookahead") == {"masterauth": "a\\b'c", "lookahead": "8"}
+    warnings = "".join(line for line in node.logged().splitlines() if "WARN" in line)
+    for warning in ("no save line", "replica-priority 0: every replica", "ringfort restore"):
+        assert warning in warnings
+
+
+def test_a_comment_does_not_become_a_part_of_a_password(tmp_path):
+    (tmp_path / "redis.conf").write_text("requirepass hunter2 # change it\n")
+    error = refusal(tmp_path, "redis.conf")
+    assert "line 1: requirepass: a comment must be on a line of its own" in error and "hunter2" not in error
+
+
+def test_every_setting_is_a_flag_and_a_variable(start, tmp_path):
+    file = tmp_path / "ringfort.conf"
+    file.write_text("timeout 1\nmaxclients 1\nlfu-log-factor 1\nsave 1 1\n")
+    flags = "--appendonly no --slowlog-log-slower-than -1 --maxclients 2 --MaxClients 30 --bind 127.0.0.1 -::1"
+    flags += " --client-output-buffer-limit pubsub 1 2 3 --user ann on >a -@all +ping --save 900 1 --save 60 5"
+    links = {"RINGFORT_SERVICE_HOST": "10.0.0.1", "RINGFORT_SERVICE_PORT_CLIENT": "1", "RINGFORT_USER": "app"}
+    links |= {"RINGFORT_CLUSTER_PORT": "tcp://10.0.0.1:1", "RINGFORT_PORT_6379_TCP_ADDR": "10.0.0.1"}
+    variables = {"RINGFORT_TIMEOUT": "20", "RINGFORT_MAXCLIENTS": "20", "RINGFORT_REQUIRE_PASS": "hunter2", **links}
+    node = start("--zone a", *flags.split(), file, **variables)
+    expected = {
+        "lfu-log-factor": "1",
+        "timeout": "20",
+        "maxclients": "30",
+        "save": "900 1 60 5",
+        "slowlog-log-slower-than": "-1",
+        "bind": "127.0.0.1 -::1",
+        "zone": "a",
+    }
+    assert settings(node, *expected) == expected
+    assert settings(node, "client-output-*")["client-output-buffer-limit"].endswith("pubsub 1 2 3")
+    with node.connect() as connection:
+        assert connection("ACL", "USERS") == [b"ann", b"default"]
+    log = node.logged()
+    assert "RINGFORT_REQUIRE_PASS is not a setting and is ignored; did you mean RINGFORT_REQUIREPASS?" in log
+    assert log.count("is not a setting") == 1 and "hunter2" not in log and "no save line" not in log
+    assert settings(start(file, "--save", "--loglevel", "nothing"), "save") == {"save": ""}
+
+
+def test_a_flag_that_cannot_be_followed_is_refused(tmp_path):
+    assert "--appendonly yes: there is no append-only file" in refusal(tmp_path, "--appendonly", "yes")
+    assert "--timeout soon: argument couldn't be parsed" in refusal(tmp_path, "--timeout", "soon")
+    assert "--timeout" in refusal(tmp_path, "--timeout")
+    assert "hunter2" not in refusal(tmp_path, "--tls-key-file-pass", "hunter2")
+
+
+def test_config_set_takes_the_defaults_of_redis_and_valkey(start):
+    # Here, these are set at start only.
+    at_start = {"port", "bind", "tls-port", "tls-cluster", "io-threads", "log-format", "availability-zone"}
+    with start().connect() as here:
+        for server in servers():
+            with running(server) as other, other.connect() as there:
+                for name, value in pairs(there("CONFIG", "GET", "*")).items():
+                    if there("CONFIG", "SET", name, value) != "OK":
+                        continue
+                    reply = here("CONFIG", "SET", name, value)
+                    is_fixed = name.decode() in at_start or name.startswith(b"cluster-announce-")
+                    assert reply == "OK" or (is_fixed and "immutable" in str(reply)), (server, name, value, reply)
+        for name, value in [("appendonly", "yes"), ("min-replicas-to-write", 1), ("shutdown-on-sigterm", "save")]:
+            assert isinstance(here("CONFIG", "SET", name, value), ErrorReply), name
