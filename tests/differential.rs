@@ -14,7 +14,7 @@ use std::fmt::Write;
 use ringfort_protocol::number::{format_double, parse_f64};
 use support::connection::Connection;
 use support::generator::woven::{CONNECTIONS, Turn};
-use support::generator::{Command, Compare, Generator};
+use support::generator::{Compare, Generator};
 use support::notation;
 use support::reply::{Protocol, Reply};
 use support::server::{Kind, Oracle, Server};

@@ -23,15 +23,6 @@ impl Router {
         self.begin_for(asker, |steps, request| run(steps, request, query));
     }
 
-    /// Replies to a query inside a transaction, whose reply cannot wait for other nodes. They still close or unblock
-    /// their clients, but the reply covers this node only.
-    pub fn query_clients_in_transaction(&mut self, query: Query, out: &mut Reply) {
-        query.write(out);
-        if query.has_effect() {
-            self.query_clients(Asker::Nobody, query);
-        }
-    }
-
     /// Leaves the reply of a task to the event loop.
     fn reply_later(&mut self, task: PendingId, later: Later) {
         if let Some(pending) = self.pending.get_mut(task) {

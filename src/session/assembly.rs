@@ -92,7 +92,6 @@ impl Session {
                     // The other nodes hear of the subscription soon.
                     Later::Confirm { reply, .. } => out.extend(reply),
                     Later::Info(info) => out.text(info.of_this_node()),
-                    Later::Clients(query) => router.query_clients_in_transaction(query, out),
                     // A wrong password ends the connection, so that a transaction cannot try many.
                     Later::Fail(_, error) => {
                         out.error(&error);

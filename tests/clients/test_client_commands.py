@@ -94,7 +94,7 @@ def test_kill_by_other_filters_covers_the_cluster_on_the_client_port_only(doors,
     admin, address = connect(0), "{}:{}".format(*clients[3].socket.getsockname())
     assert admin("CLIENT", "KILL", address) == "OK"
     assert str(admin("CLIENT", "KILL", address)) == "ERR No such client"
-    admin.pipeline([("MULTI",), ("CLIENT", "KILL", "ID", clients[4].id), ("EXEC",)])
+    assert admin.pipeline([("MULTI",), ("CLIENT", "KILL", "ID", clients[4].id), ("EXEC",)])[-1] == [1]
     doors.cluster.until("a transaction has closed it", lambda: is_closed(clients[4]))
     assert connect(1, CLUSTER_DOOR)("CLIENT", "KILL", "NAME", "doomed") == 1
     assert admin("CLIENT", "KILL", "NAME", "doomed") == 2

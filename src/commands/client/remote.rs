@@ -149,11 +149,6 @@ impl Query {
         self.outcome.is_final()
     }
 
-    /// Whether the subcommand acts on clients, so that other nodes must run it even if the reply cannot wait for them.
-    pub fn has_effect(&self) -> bool {
-        matches!(self.outcome, Outcome::Counted { .. } | Outcome::Found(_))
-    }
-
     /// The tracking mode to start, if this is CLIENT TRACKING and its target was found.
     pub fn tracking(&self) -> Option<Arc<Mode>> {
         match &self.outcome {
