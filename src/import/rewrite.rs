@@ -3,6 +3,8 @@
 
 use ringfort_protocol::{Args, encode_command, number::parse_i64};
 
+use crate::store::objects::stream::content_id;
+
 /// How a command of a source reaches the cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rewritten {
@@ -49,9 +51,11 @@ fn idempotent_add(args: Args<'_>, is_live: bool) -> Option<Rewritten> {
         return is_live.then_some(Rewritten::Skipped);
     }
     let command = encoded((0..args.len()).filter(|at| !option.contains(at)).map(|at| args.at(at)));
-    let (producer, message) =
-        (args.at(option.start + 1), (option.len() == 3).then(|| args.at(option.start + 2)));
-    let then = message.map(|message| encoded([b"XIDMPRECORD", args.at(1), producer, message, args.at(at)]));
+    let message = match option.len() {
+        3 => args.at(option.start + 2).to_vec(),
+        _ => content_id(args.iter().skip(at + 1)).to_vec(),
+    };
+    let then = Some(encoded([b"XIDMPRECORD", args.at(1), args.at(option.start + 1), &message, args.at(at)]));
     Some(Rewritten::Replaced { command, then })
 }
 

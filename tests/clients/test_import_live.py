@@ -292,6 +292,6 @@ def test_newer_commands_are_applied_without_fetching_their_keys(empty, node, her
         assert_equal(contents(there), contents(here))
         assert b"cmdstat_dump" not in there("INFO", "commandstats")
         # A producer that retries after the move adds no second entry.
-        retry = ("XADD", "s", "IDMP", "producer", 1, "*", "f", "v")
-        if not isinstance(first := there(*retry), ErrorReply):
-            assert here(*retry) == first
+        for line in ("XADD s IDMP producer 1 * f v", "XADD s IDMPAUTO producer * f w"):
+            if not isinstance(first := there(*line.split()), ErrorReply):
+                assert here(*line.split()) == first
