@@ -567,6 +567,15 @@ impl<'k> Edit<'_, 'k> {
         result
     }
 
+    /// Makes a change that is neither logged nor worth a snapshot, so it does not count towards the `save` rules. It
+    /// must be the last change of this edit.
+    pub fn uncounted<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
+        let changes = self.shard.core.changes;
+        let result = change(self);
+        self.shard.core.changes = changes;
+        result
+    }
+
     /// Sets or clears the deadline of an occupied key.
     pub fn set_deadline(&mut self, deadline: Option<u64>) {
         if let Some(place) = self.place {

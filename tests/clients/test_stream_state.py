@@ -156,5 +156,5 @@ def test_servers_that_follow_a_node(empty, tmp_path):
                 assert state(older, "after")[1][0][2] == state(ours, "after")[1][0][2]
                 assert state(older, "before")[1][0][2] == state(ours, "before")[1][0][2]
                 assert state(newer, "after")[1] == state(ours, "after")[1]
-                assert state(newer, "before")[0][2:] == state(ours, "before")[0][2:]
+                assert state(newer, "before")[0][2:5] == state(ours, "before")[0][2:5]
                 assert state(newer, "before")[1][0][1:3] == state(ours, "before")[1][0][1:3]

@@ -899,7 +899,7 @@ fn messages_of_the_release_before_are_read_and_written_as_that_does() {
 
 #[tokio::test]
 async fn an_address_is_refused_while_its_node_runs() {
-    let mut cluster = Cluster::of(2).await;
+    let mut cluster = Cluster::of(3).await;
     let seed = [node_info(1, 1).address];
     let at = |node| NodeInfo { address: node_info(node, 1).address, ..node_info(9, 1) };
     for taken in [1, 2] {

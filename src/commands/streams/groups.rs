@@ -195,11 +195,12 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
 /// Notes that a consumer has asked for entries without getting any, and creates it if it does not exist. Returns whether
 /// it was created; only that is logged.
 pub(super) fn note_request(edit: &mut Edit<'_, '_>, group: &[u8], consumer: &[u8], now: u64) -> bool {
-    let is_new = change_group(edit, group, |group| {
-        let (key, is_new) = group.find_or_create(consumer, now);
-        group.consumer_mut(key).seen = now;
-        is_new
-    }) == Some(true);
+    let known = edit.value().and_then(Stream::of).and_then(|stream| stream.group(group)?.find(consumer));
+    if let Some(key) = known {
+        edit.uncounted(|edit| change_group(edit, group, |group| group.consumer_mut(key).seen = now));
+        return false;
+    }
+    let is_new = change_group(edit, group, |group| group.find_or_create(consumer, now)).is_some();
     if is_new {
         effects::log_consumer(edit, group, consumer);
         edit.tell("xgroup-createconsumer");
