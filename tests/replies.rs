@@ -37,6 +37,19 @@ const ONE_NODE: [(&str, &str); 6] = [
 const AT_REST: [(&str, &str); 3] =
     [("scripting::watch", MOVED), ("transaction::watch", MOVED), ("transaction::watch_many_keys", MOVED)];
 
+/// Scripts that cannot run on an oracle: the value of `RINGFORT_TEST_SERVER`, the script, and why.
+const NOT_ON_ORACLE: [(&str, &str, &str); 7] = [
+    ("redis", "stream::xreadgroup_claim_sooner", "it does not wake the client"),
+    ("valkey", "stream::xreadgroup_claim_sooner", "it has no CLAIM"),
+    ("redis", "server::psync", REPLICATES),
+    ("redis", "server::sync", REPLICATES),
+    ("valkey", "server::psync", REPLICATES),
+    ("valkey", "server::sync", REPLICATES),
+    ("valkey", "scripting::function_load", "Valkey 9.1.0 crashes in it"),
+];
+
+const REPLICATES: &str = "the oracle turns the connection into that of a replica";
+
 const MOVED: &str = "a watched key counts as changed when its shard has moved";
 
 /// The server of this process, started by the first test that needs it; the lock lets scripts run one at a time.
@@ -54,6 +67,9 @@ fn main() -> ExitCode {
     let holds = |name: &str| {
         (is_one_node || ONE_NODE.iter().all(|(except, _)| name != *except))
             && (is_at_rest || AT_REST.iter().all(|(except, _)| name != *except))
+            && NOT_ON_ORACLE
+                .iter()
+                .all(|(oracle, except, _)| kind.as_deref() != Ok(oracle) || name != *except)
     };
     let trials = scripts().into_iter().filter(|(name, _)| holds(name)).map(|(name, path)| {
         let server = Arc::clone(&server);

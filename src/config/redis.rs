@@ -63,7 +63,6 @@ const CIPHERS: &str = "ciphers are not for choice: only those are offered that a
 const KEY_PASS: &str = "keys must not be encrypted: write the key anew by `openssl pkey -in FILE -out NEW`, and let \
     only the node's user read it";
 const COPIES: &str = "a write does not wait for replicas by itself: let clients use WAIT";
-const IDMP: &str = "the default for new streams is always 100";
 const HOST: &str = "clients are given the address in announce-host";
 const PROMOTION: &str = "every replica may become a primary; a node of weight 0 holds no data";
 const SHUTDOWN: &str = "a node saves before it stops if the setting save is set, and only then";
@@ -106,8 +105,6 @@ const PROMISES: &[Promise] = &[
     ("slave-announce-ip", is_empty, "set announce-host"),
     ("slave-announce-port", is_zero, ANNOUNCE),
     ("slaveof", is_nobody, FOLLOW),
-    ("stream-idmp-duration", is_hundred, IDMP),
-    ("stream-idmp-maxsize", is_hundred, IDMP),
     ("tls-ciphers", is_empty, CIPHERS),
     ("tls-ciphersuites", is_empty, CIPHERS),
     ("tls-client-key-file-pass", is_empty, KEY_PASS),
@@ -121,10 +118,6 @@ fn is_empty(value: &str) -> bool {
 
 fn is_zero(value: &str) -> bool {
     value == "0"
-}
-
-fn is_hundred(value: &str) -> bool {
-    value == "100"
 }
 
 /// Whether the options for a shutdown have neither `save` nor `nosave`.

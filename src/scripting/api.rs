@@ -178,7 +178,7 @@ fn setresp(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
 
 fn set_repl(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
     if args.len() != 1 {
-        return Err(Raised::reply("redis.set_repl() requires two arguments.").into());
+        return Err(Raised::reply("redis.set_repl() requires one argument.").into());
     }
     let flags = lua.coerce_number(args[0].clone())?.unwrap_or_default();
     if !(0..=3).contains(&(flags as i64)) {

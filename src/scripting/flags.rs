@@ -83,6 +83,7 @@ mod tests {
         assert_eq!(flags("return 1"), Ok(None));
         assert_eq!(flags("#!lua\nreturn 1"), Ok(Some(Flags::default())));
         assert_eq!(flags("#!lua flags=\n"), Ok(Some(Flags::default())));
+        assert_eq!(flags("#!Lua\n"), Ok(Some(Flags::default())));
         let both = Flags { no_writes: true, allow_oom: true, ..Flags::default() };
         assert_eq!(flags("#!lua flags=no-writes,allow-oom\n"), Ok(Some(both)));
         assert_eq!(flags("#!lua  flags=no-writes   flags=allow-oom\r\n"), Ok(Some(both)));
@@ -90,7 +91,7 @@ mod tests {
         for (text, error) in [
             ("#!lua", "ERR Invalid script shebang"),
             ("#!\n", "ERR Unexpected engine in script shebang: #!"),
-            ("#!Lua\n", "ERR Unexpected engine in script shebang: #!Lua"),
+            ("#!js\n", "ERR Unexpected engine in script shebang: #!js"),
             ("#!lua name=x\n", "ERR Unknown lua shebang option: name=x"),
             ("#!lua flags=bad\n", "ERR Unexpected flag in script shebang: bad"),
             ("#!lua flags=no-writes,\n", "ERR Unexpected flag in script shebang: "),

@@ -260,8 +260,7 @@ fn set_with(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         (_, Some(instant)) if instant <= now => {
             let removed: Vec<&[u8]> =
                 names().filter(|name| edit::remove(&mut entry, std::iter::once(*name)) > 0).collect();
-            // As in Valkey, the reply is 1 only if all fields existed: a field that did not exist was not changed.
-            cx.out.flag(removed.len() == names().len());
+            cx.out.flag(true);
             entry.count_expired_fields(removed.len());
             return Ok(log_removal(&mut entry, &removed));
         }

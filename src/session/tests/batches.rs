@@ -94,6 +94,8 @@ impl World {
         let shown = watcher.as_mut().map(Bench::watch);
         let completions = bench.router.completions.iter();
         let served = completions.map(|done| format!("{} {}", done.conn, done.reply.escape_ascii()));
+        // CLIENT LIST shows an earlier command until a blocking one has begun to wait.
+        let last = (!bench.session.is_about_to_wait()).then(|| bench.session.client.shared.texts().command);
         let writes = bench.session.writes.all().to_vec();
         format!(
             "{:#?}",
@@ -101,7 +103,7 @@ impl World {
                 (logs.collect::<Vec<_>>(), slow.collect::<Vec<_>>(), tracked.collect::<Vec<_>>()),
                 (node.tallies.sums(), node.tallies.errors(), node.stats.errors.get()),
                 (node.stats.hits.get(), node.stats.misses.get(), node.stats.expired.get()),
-                (writes, bench.session.client.shared.texts().command),
+                (writes, last),
                 (bench.session.may_go_on(), bench.session.client.db, served.collect::<Vec<_>>(), shown),
             )
         )
