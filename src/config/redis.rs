@@ -89,6 +89,8 @@ const PROMISES: &[Promise] = &[
         "there is no append-only file: write appendonly no, and have snapshots saved by the setting save",
     ),
     ("bind-source-addr", is_empty, "connections to other nodes leave by the address that the system chooses"),
+    ("cluster-announce-client-port", is_zero, ANNOUNCE),
+    ("cluster-announce-client-tls-port", is_zero, ANNOUNCE),
     ("cluster-databases", is_sixteen_or_less, "there are 16 databases"),
     ("cluster-enabled", is_yes, "a node is always part of a cluster, be it of one: leave the line out"),
     ("databases", is_sixteen_or_less, "there are 16 databases"),

@@ -4,24 +4,29 @@
 
 use std::{io::Read, sync::Arc};
 
-use ringfort_protocol::{Limits, Parsed, Parser};
+use ringfort_protocol::{Args, Limits, Parsed, Parser, number::parse_i64};
 
 use super::{
     Choice, Target,
     applier::{Applier, Delivered},
+    existing::Remover,
     files::Failure,
     follow::Summary,
     note::Note,
+    parts,
     postponed::Postponed,
     stream::{Batch, Special, Stream},
 };
-use crate::config::words;
+use crate::{config::words, store::DATABASES};
 
 /// The number of the run: files are brought over in one.
 const RUN: u64 = 0;
 
 /// Why a file with a flush is not brought over beside other keys.
-const FLUSHED: &str = "it has FLUSHALL or FLUSHDB, which would remove other keys of the cluster, too";
+const FLUSHED: &str = "it has FLUSHALL, FLUSHDB or SWAPDB, which would affect other keys of the cluster, too";
+
+/// Why a file is not brought over in part.
+const SWAPPED: &str = "it has a SWAPDB with a database that is not restored";
 
 /// How many bytes are read at a time.
 const READ: u64 = 1 << 20;
@@ -46,14 +51,39 @@ pub(super) fn files(manifest: &str) -> Result<Vec<String>, String> {
 
 /// Reads commands without running them, and fails if there is anything else. `at` is the position in the file. Returns
 /// whether there are any.
-pub(super) fn check(mut source: impl Read, mut at: u64) -> Result<bool, String> {
+pub(super) fn check(source: impl Read, at: u64) -> Result<bool, String> {
+    each_command(source, at, |_| {})
+}
+
+/// Removes the chosen keys that the commands name from the cluster, so that no command is applied to a value from before the
+/// restore. Ends at any damage, as the restore does.
+pub(super) fn remove_keys(source: impl Read, choice: &Choice, target: &Target) -> Result<(), Failure> {
+    let (mut remover, mut db, mut result) = (Remover::new(target)?, Some(0), Ok(()));
+    let _ = each_command(source, 0, |args| {
+        if args.at(0).eq_ignore_ascii_case(b"select") {
+            db = args.get(1).and_then(parse_i64).and_then(|db| u8::try_from(db).ok());
+        } else if let Some(db) = db.filter(|_| result.is_ok()) {
+            let keys = parts::keys(db, args).into_iter();
+            result = keys
+                .filter(|(db, name)| *db < DATABASES && choice.has_db((*db).into()) && choice.has_name(name))
+                .try_for_each(|key| remover.remove(&key));
+        }
+    });
+    Ok(result.and_then(|()| remover.flush())?)
+}
+
+/// Visits the commands of a file from the position `at` on. Returns whether there are any.
+fn each_command(mut source: impl Read, mut at: u64, mut visit: impl FnMut(Args<'_>)) -> Result<bool, String> {
     let (mut input, mut parser, mut spans, start) = (Vec::new(), Parser::new(), Vec::new(), at);
     while source.by_ref().take(READ).read_to_end(&mut input).map_err(|error| error.to_string())? > 0 {
         let mut used = 0;
         loop {
             let rest = &input[used..];
             match parser.parse(rest, &mut spans, &Limits::BETWEEN_NODES) {
-                Ok(Parsed::Command { len }) => used += len,
+                Ok(Parsed::Command { len }) => {
+                    visit(Args::new(rest, &spans));
+                    used += len;
+                }
                 Ok(Parsed::Inline { len }) if rest[0] == b'#' => used += len,
                 Ok(Parsed::Incomplete { .. }) => break,
                 _ => return Err(format!("at byte {}: this is no command", at + used as u64)),
@@ -82,6 +112,7 @@ pub(super) fn bring(
     let mut applier = Applier::new(target.clone(), Note::key(name, choice), RUN);
     let mut stream = Stream::new(choice.clone(), 0, 0, owns_all);
     stream.postponed = postponed.cloned();
+    stream.existing = (!owns_all).then(Arc::default);
     let (mut input, mut has_begun) = (Vec::new(), false);
     let mut run = |batch: Batch, applier: &mut Applier| {
         if !has_begun {
@@ -89,8 +120,10 @@ pub(super) fn bring(
             // Spaces separate the fields of a note.
             applier.begin_note(Some((name.replace(char::is_whitespace, "_"), 0)))?;
         }
-        if batch.special == Some(Special::Flushed) {
-            return Err(Failure::Cluster(FLUSHED.into()));
+        match batch.special {
+            Some(Special::Flushed) => return Err(Failure::Cluster(FLUSHED.into())),
+            Some(Special::Unclear) => return Err(Failure::Cluster(SWAPPED.into())),
+            _ => {}
         }
         match applier.deliver(&batch, &|| true)? {
             Delivered::Yes => Ok(()),

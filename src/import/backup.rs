@@ -25,6 +25,8 @@ pub(super) struct Backup {
     pub(super) parts: Vec<Part>,
     /// A description of each thing that should be there and is not.
     pub(super) missing: Vec<String>,
+    /// Whether no manifest says that the files belong together.
+    pub(super) is_loose: bool,
 }
 
 /// A file of a backup.
@@ -89,7 +91,7 @@ impl Backup {
 
     fn of_files(files: Vec<PathBuf>) -> Self {
         let parts = files.into_iter().map(|file| Part { file, sections: None }).collect();
-        Self { parts, missing: Vec::new() }
+        Self { parts, missing: Vec::new(), is_loose: true }
     }
 
     fn of_aof_manifest(manifest: &Path) -> Result<Self, String> {

@@ -1,6 +1,7 @@
 //! Brings files into a cluster: RDB files, append-only files, and directories of them.
 
 use std::{
+    collections::HashMap,
     fs::File,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -10,6 +11,7 @@ use std::{
 use super::{
     Address, Choice, Error, Target, aof,
     backup::{Backup, Part, has_end},
+    existing::fingerprint,
     follow::Summary,
     loader::Loader,
     postponed::Postponed,
@@ -21,6 +23,9 @@ use crate::dump::{
 
 /// After how many items the progress is told.
 const TELL: usize = 1 << 12;
+
+/// Keys that are remembered to find two files with the same key. Two versions of the same data share most of theirs.
+const COMPARED_KEYS_LIMIT: usize = 1 << 20;
 
 /// What to restore.
 #[derive(Clone, Debug)]
@@ -113,6 +118,9 @@ pub fn restore(options: &Options, mut show: impl FnMut(&Step)) -> Result<Summary
             has_commands |= check(file, &mut show).map_err(|error| format!("{}, {error}", file.display()))?;
         }
     }
+    if backup.is_loose && backup.parts.len() > 1 {
+        check_disjoint(&backup.parts, &options.choice)?;
+    }
     let target = Target::look(&options.node).map_err(|error| error.to_string())?;
     let keys = target.keys().map_err(|error| error.to_string())?;
     if keys > 0 && !options.replace {
@@ -120,6 +128,14 @@ pub fn restore(options: &Options, mut show: impl FnMut(&Step)) -> Result<Summary
             "the cluster has {keys} keys already. With --replace, those with the same names are overwritten, and the others \
              stay"
         ));
+    }
+    if keys > 0 && has_commands {
+        for Part { file, .. } in &backup.parts {
+            if let Some(commands) = commands_of(file) {
+                aof::remove_keys(commands, &options.choice, &target)
+                    .map_err(|error| format!("{}: {error}", file.display()))?;
+            }
+        }
     }
     let postponed = has_commands.then(Arc::<Postponed>::default);
     let mut summary = Summary { damaged: backup.missing, ..Summary::default() };
@@ -161,7 +177,7 @@ fn bring(
         return aof::bring(source, &step.file, &options.choice, target, owns_all, postponed, summary);
     }
     let mut reader = Reader::new(source).map_err(Failure::File)?;
-    let mut loader = Loader::new(target.clone());
+    let mut loader = Loader::for_files(target.clone());
     loader.postponed = postponed.cloned();
     let mut tell = |_: u64, _: &Loader, read: u64| {
         step.read = read;
@@ -187,7 +203,7 @@ fn bring_sections(
     target: &Target,
     summary: &mut Summary,
 ) -> Result<(), Failure> {
-    let mut loader = Loader::new(target.clone());
+    let mut loader = Loader::for_files(target.clone());
     let result = sections.iter().try_for_each(|section| {
         let mut reader = section.open(file).map_err(Failure::Cluster)?;
         load(&mut reader, &mut loader, choice, target, &mut |_, _, _| true)
@@ -217,6 +233,48 @@ fn check(file: &Path, show: &mut dyn FnMut(&Step)) -> Result<bool, String> {
     let at = reader.position();
     let (rest, source) = reader.into_rest();
     aof::check(io::Cursor::new(rest).chain(source), at)
+}
+
+/// Fails if two RDB files have the same key: they are versions of the same data, not the files of different servers.
+fn check_disjoint(parts: &[Part], choice: &Choice) -> Result<(), String> {
+    let mut seen: HashMap<u64, &Path> = HashMap::new();
+    for Part { file, .. } in parts {
+        // Damage is reported elsewhere.
+        let Some(mut reader) = File::open(file).ok().and_then(|source| Reader::new(source).ok()) else {
+            continue;
+        };
+        while let Some(item) = reader.next_item().ok().filter(|item| *item != Item::End) {
+            let Item::Key(key) = item else { continue };
+            if !choice.has_db(key.db) || !choice.has_name(&key.name) {
+                continue;
+            }
+            let fingerprint = fingerprint(key.db, &key.name);
+            if let Some(other) = seen.get(&fingerprint).filter(|other| **other != file.as_path()) {
+                return Err(format!(
+                    "{} and {} both have the key {}, so they hold several versions of the data. Name the one to restore",
+                    other.display(),
+                    file.display(),
+                    key.name.escape_ascii()
+                ));
+            }
+            if seen.len() < COMPARED_KEYS_LIMIT {
+                seen.insert(fingerprint, file);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The commands of a file, which follow its RDB part if it has one. `None` if the file is damaged before them.
+fn commands_of(file: &Path) -> Option<impl Read> {
+    let source = File::open(file).ok()?;
+    if !is_rdb(file) {
+        return Some(io::Cursor::new(Vec::new()).chain(source));
+    }
+    let mut reader = Reader::new(source).ok()?;
+    while reader.next_item().ok()? != Item::End {}
+    let (rest, source) = reader.into_rest();
+    Some(io::Cursor::new(rest).chain(source))
 }
 
 fn open(file: &Path, checks: bool) -> io::Result<(Step, File)> {

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Read},
-    sync::{Condvar, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Condvar, Mutex, PoisonError, atomic::Ordering::Relaxed},
     thread,
     time::Duration,
 };
@@ -12,8 +12,10 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::{
     Address, Connection, Error, Refused,
     applier::{Applier, Delivered, Key},
-    deadlines, files,
-    follow::{Import, PATIENCE, PAUSE, Progress, TALK},
+    deadlines,
+    existing::KeySet,
+    files,
+    follow::{Existing, Import, PATIENCE, PAUSE, Progress, TALK},
     loader::Loader,
     note::Note,
     since::Since,
@@ -53,6 +55,8 @@ pub(super) struct Follower<'a> {
     progress: &'a Progress,
     /// Whether this attempt has begun to load a file.
     has_begun: bool,
+    /// The keys that the cluster had at the start, if they are to stay unless the source has them too.
+    existing: Option<Arc<KeySet>>,
     refused: Refused,
 }
 
@@ -66,6 +70,7 @@ impl<'a> Follower<'a> {
             applier: Applier::new(import.target.clone(), key, import.run),
             progress,
             has_begun: false,
+            existing: None,
             refused: Refused::default(),
         }
     }
@@ -100,6 +105,10 @@ impl<'a> Follower<'a> {
     /// Follows the source until something fails.
     fn attempt(&mut self) -> Result<End, Error> {
         let source = self.find()?;
+        let Import { options, target, owns_all, .. } = self.import;
+        if self.existing.is_none() && !owns_all && options.existing == Existing::Overwrite {
+            self.existing = Some(Arc::new(KeySet::of_cluster(target, &options.choice)?));
+        }
         let note = self.applier.read_note()?;
         // Before the first file of this attempt, a note is that of an import that cannot go on.
         let from = note
@@ -246,6 +255,7 @@ impl<'a> Follower<'a> {
         let mut stream = Stream::new(choice, offset, note.db, self.import.owns_all);
         stream.copies_until = note.ahead.unwrap_or(0);
         stream.is_live = true;
+        stream.existing.clone_from(&self.existing);
         stream.slots.clone_from(&self.slots);
         stream.postponed = self.import.postponed.cloned();
         let queue = Queue { state: Mutex::new((stream, None)), changed: Condvar::new() };
@@ -291,7 +301,7 @@ impl<'a> Follower<'a> {
             }
             if batch.special == Some(Special::Flushed) {
                 let text =
-                    "it was emptied, and the cluster has keys that are not from there: the import ends"
+                    "it was emptied or has swapped databases, and the cluster has keys that are not from there: the import ends"
                         .into();
                 return Err(Error::Refused { peer: place.to_string(), text });
             }

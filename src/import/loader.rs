@@ -19,7 +19,8 @@ use ringfort_protocol::{number::parse_i64, slot};
 use super::{
     Connection, Error, Target,
     connection::{full, is_full, is_passing},
-    postponed::Postponed,
+    note,
+    postponed::{self, Postponed},
     since::Since,
     target::evicts,
 };
@@ -104,6 +105,8 @@ pub(super) struct Loader {
     nodes: Vec<(Chunk, Sender<Chunk>)>,
     lanes: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
+    /// Whether the keys come from a file, which a cluster may have saved during an import.
+    is_of_files: bool,
     /// Makes deadlines late.
     pub(super) postponed: Option<Arc<Postponed>>,
     /// The database in which the replication stream continues after the file. A replica forwards the stream of its primary,
@@ -125,7 +128,14 @@ impl Loader {
                 lanes.push(lane.expect("the system gives a thread"));
             }
         }
-        Self { target, nodes, lanes, shared, postponed: None, stream_db: 0 }
+        Self { target, nodes, lanes, shared, is_of_files: false, postponed: None, stream_db: 0 }
+    }
+
+    /// A loader that undoes what an import has left in a snapshot: its note, and its held deadlines.
+    pub(super) fn for_files(target: Target) -> Self {
+        let mut loader = Self::new(target);
+        loader.is_of_files = true;
+        loader
     }
 
     /// Takes an auxiliary field of the file.
@@ -147,6 +157,12 @@ impl Loader {
 
     /// Takes a key. Waits while the cluster is behind, and fails if it has refused keys for good.
     pub(super) fn add(&mut self, mut key: Key) -> Result<(), String> {
+        if self.is_of_files {
+            if key.db == 0 && key.name.starts_with(note::PREFIX.as_bytes()) {
+                return Ok(());
+            }
+            postponed::release(&mut key);
+        }
         if let Some(postponed) = &self.postponed {
             postponed.key(&mut key);
         }

@@ -23,6 +23,7 @@ mod connection;
 mod cut_over;
 mod deadlines;
 mod ending;
+mod existing;
 pub mod files;
 pub mod follow;
 mod follower;

@@ -34,6 +34,16 @@ pub(super) fn released(deadline: u64) -> Option<u64> {
     deadline.checked_sub(DELAY).filter(|deadline| (1..2 * HORIZON).contains(deadline))
 }
 
+/// Removes the offset from the deadlines of a key and of its fields.
+pub(super) fn release(key: &mut rdb::Key) {
+    key.deadline = key.deadline.map(|deadline| released(deadline).unwrap_or(deadline));
+    if let rdb::Value::Payload(payload) = &mut key.value
+        && let Some(real) = later(payload, released)
+    {
+        *payload = real;
+    }
+}
+
 /// Adds the offset to keys and commands, and records which kinds of deadlines the cluster holds.
 #[derive(Debug, Default)]
 pub(super) struct Postponed {

@@ -7,6 +7,7 @@ use ringfort_protocol::{Args, Limits, ParseError, Parsed, Parser, Span, encode_c
 use super::{
     Choice, Refused,
     applier::Key,
+    existing::KeySet,
     parts::{self, Part},
     postponed::Postponed,
     rewrite::{Rewritten, rewrite},
@@ -69,9 +70,10 @@ struct Kinds {
 pub(super) enum Special {
     /// A command that is run by itself. Running it twice does no harm.
     Alone,
-    /// The source was emptied, and the cluster has other keys, too.
+    /// The source was emptied or has swapped databases, and the cluster has other keys, too.
     Flushed,
-    /// The cluster has some of the writes behind this command already, and nobody knows which keys it has.
+    /// The command changes keys that it does not name, and cannot be replayed: the cluster has some of the writes behind it
+    /// already, or lacks a database that it reads.
     Unclear,
     /// Keys are to be removed.
     Clear {
@@ -109,6 +111,10 @@ pub(super) struct Stream {
     is_held: bool,
     /// Whether the cluster has no keys but those of this source.
     owns_all: bool,
+    /// The keys that the cluster had before an import with `--replace`. Empty for files, whose keys are removed beforehand.
+    pub(super) existing: Option<Arc<KeySet>>,
+    /// Those of them that have the source's value now.
+    replaced: KeySet,
     /// Whether this is a replication stream rather than a file.
     pub(super) is_live: bool,
     /// The slots of the source, if it is a primary of a Redis Cluster.
@@ -148,6 +154,8 @@ impl Stream {
             rest,
             is_held,
             owns_all,
+            existing: None,
+            replaced: KeySet::default(),
             is_live: false,
             slots: None,
             has_hello: false,
@@ -279,6 +287,20 @@ impl Stream {
                 let slot = args.get(2).and_then(parse_i64).and_then(|slot| u16::try_from(slot).ok());
                 return slot.is_none_or(|slot| self.flush(true, Some(Slots(vec![slot..=slot])), bytes));
             }
+            b"swapdb" => {
+                let number = |at| args.get(at).and_then(parse_i64).map_or(u64::MAX, i64::cast_unsigned);
+                let is_here = |at| self.choice.has_db(number(at)) && number(at) < DATABASES.into();
+                match (is_here(1), is_here(2)) {
+                    (false, false) => return true,
+                    _ if self.existing.is_some() => return self.alone(bytes, Special::Flushed),
+                    (true, true) if self.offset < self.copies_until => {
+                        return self.alone(bytes, Special::Unclear);
+                    }
+                    (true, true) if self.choice.db.is_some() => return true,
+                    (true, true) if self.db < DATABASES.into() => {}
+                    _ => return self.alone(bytes, Special::Unclear),
+                }
+            }
             b"publish" if args.get(1) == Some(HELLO_CHANNEL.as_bytes()) => {
                 self.has_hello = true;
                 return true;
@@ -309,6 +331,7 @@ impl Stream {
                     self.copy(self.db as u8, key.to_vec());
                 }
             }
+            Ok(_) if self.depends_on_existing(&name, args) => self.copy_keys(args),
             Ok(command) => {
                 let (joins, hides) = (parts::joins(command, args), parts::hides_keys(command));
                 if !self.fits(Kinds { joining: joins.into(), other: !joins, hiding: hides }) {
@@ -328,6 +351,21 @@ impl Stream {
             }
         }
         true
+    }
+
+    /// Whether a command would work on a value that the cluster had before the import. Its keys count as replaced from now on.
+    fn depends_on_existing(&mut self, name: &[u8], args: Args<'_>) -> bool {
+        let Some(existing) = &self.existing else { return false };
+        let mut has_any = false;
+        for key in parts::keys(self.db as u8, args) {
+            has_any |= existing.contains(&key) && self.replaced.insert(&key);
+        }
+        let has_only_deadline = args.len() == 5 && args.at(3).eq_ignore_ascii_case(b"pxat");
+        let overwrites = match name {
+            b"set" => args.len() == 3 || has_only_deadline,
+            _ => matches!(name, b"del" | b"unlink" | b"mset"),
+        };
+        has_any && !overwrites
     }
 
     /// Whether the batch may have a command of this kind, too. Then it counts as one that has it.
@@ -510,7 +548,7 @@ fn is_alone(command: &Command) -> bool {
 /// Whether a command may change keys of other databases than the one that it is run in.
 fn reaches_other_databases(command: &'static Command, args: Args<'_>) -> bool {
     match full_name(command) {
-        "move" | "swapdb" => true,
+        "move" => true,
         "copy" => args.iter().any(|word| word.eq_ignore_ascii_case(b"db")),
         _ => false,
     }

@@ -3,7 +3,7 @@
 import contextlib
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from nodes import Cluster, Connection, Node, binary
 
@@ -21,9 +21,11 @@ def run_import(source: str, node: Node, *options: str) -> subprocess.CompletedPr
 
 
 @contextlib.contextmanager
-def following(source: str, node: Node, primaries: int = 1) -> Iterator[subprocess.Popen[str]]:
+def following(
+    source: str, node: Node, primaries: int = 1, options: Sequence[str] = ()
+) -> Iterator[subprocess.Popen[str]]:
     """An import without a cut-over that has finished its full sync. It is killed at the end of the block."""
-    command = import_command(source, node)
+    command = import_command(source, node, *options)
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
             assert process.stdout is not None

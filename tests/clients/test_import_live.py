@@ -295,3 +295,26 @@ def test_newer_commands_are_applied_without_fetching_their_keys(empty, node, her
         for line in ("XADD s IDMP producer 1 * f v", "XADD s IDMPAUTO producer * f w"):
             if not isinstance(first := there(*line.split()), ErrorReply):
                 assert here(*line.split()) == first
+
+
+def test_a_key_that_the_source_creates_replaces_that_of_the_cluster(empty, node, here):
+    here.pipeline([("SET", "count", 100, "EX", 1000), ("RPUSH", "queue", "old"), ("SET", "mine", 1)])
+    with running(newest("redis")) as source, source.connect() as there:
+        with following(source.name, node, options=["--replace"]) as process:
+            there.pipeline([("INCR", "count"), ("INCR", "count")])
+            arrives(empty.cluster, there, here)
+            interrupt(process)
+        there.pipeline([("RPUSH", "queue", "new"), ("INCR", "count")])
+        done = run_import(source.name, node, "--replace", "--cut-over")
+        assert done.returncode == 0, done.stdout + done.stderr
+    asked = [("MGET", "count", "mine"), ("TTL", "count"), ("LRANGE", "queue", 0, -1)]
+    assert here.pipeline(asked) == [[b"3", b"1"], -1, [b"new"]]
+
+
+def test_a_swap_with_a_database_that_is_not_imported_starts_the_import_again(empty, node, here):
+    with running(newest("redis")) as source, source.connect() as there:
+        there.pipeline([("SET", "old", 1), ("SELECT", 1), ("SET", "new", 1)])
+        with following(source.name, node, options=["--db", "0"]) as process:
+            there("SWAPDB", 0, 1)
+            empty.cluster.until("the other keys are there", lambda: here("MGET", "old", "new") == [None, b"1"])
+            interrupt(process)

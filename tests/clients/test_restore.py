@@ -7,7 +7,8 @@ import subprocess
 
 import pytest
 
-from foreign import pairs, running
+from foreign import newest, pairs, running
+from importing import following
 from nodes import CLUSTER_DOOR, PATIENCE, Cluster, Connection, ErrorReply, binary
 
 ARGUMENTS = ["--lease-ms", "5000", "--shards", "8"]
@@ -201,3 +202,51 @@ def test_the_command_restore_takes_zipmaps_and_template_hashes(here):
     malformed += [b"\x1d\x00" + listpack(b"f") + values for values in (listpack(), listpack(0), listpack(b"x", 1))]
     for body in malformed:
         assert str(here("RESTORE", "bad", 0, sealed(body, 15))) == "ERR Bad data format", body
+
+
+def test_commands_are_not_applied_to_the_values_that_they_replace(here, restore, tmp_path):
+    (file := tmp_path / "a.aof").write_bytes(commands("RPUSH l a b", "INCR n", "SELECT 2", "INCR n"))
+    here.pipeline([("SET", "mine", 1), ("SET", "n", 100, "EX", 1000)])
+    for _ in range(2):
+        assert restore(file, "--replace").returncode == 0
+        asked = [
+            ("LRANGE", "l", 0, -1),
+            ("MGET", "n", "mine"),
+            ("TTL", "n"),
+            ("SELECT", 2),
+            ("GET", "n"),
+            ("SELECT", 0),
+        ]
+        assert here.pipeline(asked) == [[b"a", b"b"], [b"1", b"1"], -1, "OK", b"1", "OK"]
+
+
+@pytest.mark.parametrize(("swap", "options"), [("0 1", ["--db", "1"]), ("0 20", []), ("0 1", ["--replace"])])
+def test_a_swap_with_keys_that_are_not_restored_is_refused(here, restore, tmp_path, swap, options):
+    (file := tmp_path / "a.aof").write_bytes(commands("SET a 0", "SELECT 1", "SET b 1", f"SWAPDB {swap}"))
+    if "--replace" in options:
+        here("SET", "mine", 1)
+    done = restore(file, *options)
+    assert done.returncode == 1 and "SWAPDB" in done.stderr
+    assert here("EXISTS", "mine") == ("--replace" in options)
+
+
+def test_two_rdb_files_with_the_same_key_are_refused(here, restore, tmp_path):
+    rdb(tmp_path, b"REDIS0009", b"\x00" + text(b"k") + text(b"old")).rename(tmp_path / "yesterday.rdb")
+    rdb(tmp_path, b"REDIS0009", b"\x00" + text(b"k") + text(b"new"))
+    done = restore(tmp_path)
+    assert done.returncode == 1 and "dump.rdb" in done.stderr and "yesterday.rdb" in done.stderr
+    assert here("DBSIZE") == 0
+    rdb(tmp_path, b"REDIS0009", b"\x00" + text(b"other") + text(b"new"))
+    assert restore(tmp_path).returncode == 0 and here("DBSIZE") == 2
+
+
+def test_a_snapshot_from_the_middle_of_an_import_has_the_real_deadlines(here, restore, target, tmp_path):
+    far = 4_000_000_000_000
+    with running(newest("redis")) as source, source.connect() as there:
+        there.pipeline([("SET", "k", 1, "PXAT", far), ("HSETEX", "h", "PXAT", far, "FIELDS", 1, "f", 1)])
+        with following(source.name, target):
+            assert here("PEXPIRETIME", "k") > far and here("SAVE") == "OK"
+            shutil.copytree(target.data / "snapshots", tmp_path / "backup")
+    assert here("FLUSHALL") == "OK" and restore(tmp_path / "backup").returncode == 0
+    asked = [("PEXPIRETIME", "k"), ("HPEXPIRETIME", "h", "FIELDS", 1, "f"), ("DBSIZE",)]
+    assert here.pipeline(asked) == [far, [far], 2]

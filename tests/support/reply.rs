@@ -156,8 +156,21 @@ impl Reply {
     /// tree.
     pub(crate) fn forget_times(&mut self) {
         let is = |part: &Self, names: &[&str]| matches!(part, Self::Bulk(text) if names.iter().any(|n| n.as_bytes() == text));
-        let left_out =
-            ["inactive", "active-time", "radix-tree-keys", "radix-tree-nodes", "entries-read", "lag"];
+        let left_out = [
+            "inactive",
+            "active-time",
+            "radix-tree-keys",
+            "radix-tree-nodes",
+            "entries-read",
+            "lag",
+            "idmp-duration",
+            "idmp-maxsize",
+            "pids-tracked",
+            "iids-tracked",
+            "iids-added",
+            "iids-duplicates",
+            "nacked-count",
+        ];
         match self {
             Self::Map(pairs) => {
                 pairs.retain(|(name, _)| !is(name, &left_out));
