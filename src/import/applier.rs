@@ -399,7 +399,7 @@ impl Applier {
         connection.send()?;
         for _ in 0..batch.count {
             match connection.answer() {
-                Err(Error::Refused { text, .. }) => self.refused.add(b"a function", &text),
+                Err(Error::Refused { text, .. }) => self.refused.add(b"a function or SORT", &text),
                 answer => drop(answer?),
             }
         }

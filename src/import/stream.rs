@@ -331,6 +331,15 @@ impl Stream {
                     self.copy(self.db as u8, key.to_vec());
                 }
             }
+            // A transaction refuses SORT with patterns for keys of other nodes, and a file cannot be asked for the result.
+            Ok(command)
+                if matches!(command.run, Run::External(_))
+                    && !self.is_live
+                    && !self.is_within
+                    && self.choice.pattern.is_none() =>
+            {
+                return self.alone(bytes, Special::Alone);
+            }
             Ok(_) if self.depends_on_existing(&name, args) => self.copy_keys(args),
             Ok(command) => {
                 let (joins, hides) = (parts::joins(command, args), parts::hides_keys(command));

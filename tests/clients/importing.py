@@ -60,3 +60,9 @@ def arrives(cluster: Cluster, there: Connection, here: Connection, key: str = "m
     wait for the import's next acknowledgement."""
     value = str(there("INCR", key)).encode()
     cluster.until(f"{key} has arrived", lambda: here("GET", key) == value, seconds=60)
+
+
+def commands(*lines: str) -> bytes:
+    """The content of an append-only file with these commands."""
+    words = [line.encode().split() for line in lines]
+    return b"".join(b"*%d\r\n" % len(one) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in one) for one in words)

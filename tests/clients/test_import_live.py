@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from foreign import assert_equal, contents, newest, running, sentinel, servers
-from importing import SECONDS, arrives, following, import_command, interrupt, run_import
-from nodes import BUS_DOOR, ErrorReply
+from importing import SECONDS, arrives, commands, following, import_command, interrupt, run_import
+from nodes import BUS_DOOR, ErrorReply, binary
 
 FAR = 4_000_000_000_000
 
@@ -318,3 +318,11 @@ def test_a_swap_with_a_database_that_is_not_imported_starts_the_import_again(emp
             there("SWAPDB", 0, 1)
             empty.cluster.until("the other keys are there", lambda: here("MGET", "old", "new") == [None, b"1"])
             interrupt(process)
+
+
+def test_a_file_with_sort_by_patterns_is_restored(node, here, tmp_path):
+    lines = [f"SET w{number} {number}x" for number in range(9)] + ["RPUSH l 8 2 5 1", "SORT l GET w* STORE d"]
+    (file := tmp_path / "a.aof").write_bytes(commands(*lines))
+    done = subprocess.run([binary(), "restore", file, "--node", node.name], capture_output=True, timeout=SECONDS)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert here("LRANGE", "d", 0, -1) == [b"1x", b"2x", b"5x", b"8x"]

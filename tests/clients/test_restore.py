@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from foreign import newest, pairs, running
-from importing import following
+from importing import commands, following
 from nodes import CLUSTER_DOOR, PATIENCE, Cluster, Connection, ErrorReply, binary
 
 ARGUMENTS = ["--lease-ms", "5000", "--shards", "8"]
@@ -63,11 +63,6 @@ def sealed(body, version):
         for _ in range(8):
             crc = crc >> 1 ^ (0x95AC9329AC4BC9B5 if crc & 1 else 0)
     return payload + struct.pack("<Q", crc)
-
-
-def commands(*lines):
-    words = [line.encode().split() for line in lines]
-    return b"".join(b"*%d\r\n" % len(one) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in one) for one in words)
 
 
 def test_an_rdb_file_beside_an_append_only_file_is_refused_with_both_names(here, restore):

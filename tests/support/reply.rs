@@ -152,7 +152,7 @@ impl Reply {
         }
     }
 
-    /// In replies that describe streams, sets times to 0 and leaves out what depends on Redis' version or on its radix
+    /// In replies that describe streams, sets times to 0 and leaves out what depends on the server's version or on its radix
     /// tree.
     pub(crate) fn forget_times(&mut self) {
         let is = |part: &Self, names: &[&str]| matches!(part, Self::Bulk(text) if names.iter().any(|n| n.as_bytes() == text));

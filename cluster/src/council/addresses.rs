@@ -17,7 +17,7 @@ use crate::{ids::Version, topology::NodeInfo};
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
 impl Council {
-    /// Whether another running node announces the same host, and the same bus port or client port.
+    /// Whether another running node announces the same host, and the same bus port, client port or cluster port.
     pub(super) async fn is_address_taken(&self, info: &NodeInfo) -> bool {
         let topology = self.topology().load_full();
         let address = &info.address;
@@ -25,7 +25,10 @@ impl Council {
         let is_new = topology.nodes.get(&info.id).is_none_or(|known| known.info.address != *address);
         let collides = |other: &&NodeInfo| {
             let shares_port = other.address.bus_port == address.bus_port
-                || (is_new && other.address.client_port == address.client_port);
+                || (is_new && other.address.client_port == address.client_port)
+                || (is_new
+                    && address.cluster_port != 0
+                    && other.address.cluster_port == address.cluster_port);
             other.id != info.id && shares_port && other.address.host.eq_ignore_ascii_case(&address.host)
         };
         let others = topology.nodes.values().map(|node| &node.info).filter(collides);
