@@ -16,7 +16,7 @@ FUZZ := fuzz/.manifest
 # What checks the dependencies, where scripts/setup has put it or the system has it; empty: it is missing.
 DENY = $(shell PATH="$$PATH:.venv/deny/bin" command -v cargo-deny)
 # Python modules whose types `make lint` checks, and programs, whose names do not end in .py.
-PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py groups.py listeners.py machine.py mappings.py network.py nodes.py writers.py) \
+PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py groups.py importing.py listeners.py machine.py mappings.py network.py nodes.py writers.py) \
 	$(addprefix tests/frameworks/,celery_tasks.py programs.py rq_jobs.py)
 PROGRAMS = $(shell grep -rlI 'env python3' benches scripts) tests/redis_py/run
 # How often `make faults` lets nodes come and go; `make test` does it once.

@@ -6,7 +6,8 @@ usage: redis-server --port 7999 --save '' --appendonly no &
 
 Writes the tables beside this script that tests/redis.rs holds the crate to. A row is fields separated by tabs, bytes
 outside printable ASCII and backslashes as \\xHH. The random rows come from a fixed seed. The server's data is lost.
-scores.tsv is from Redis 8.8, without the two numbers beyond the range of a double that only it accepts. The others are from 7.0.
+scores.tsv is from Redis 8.8, without the two numbers beyond the range of a double that only it accepts.
+The others are from 7.0.
 """
 
 import pathlib
