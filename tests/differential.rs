@@ -14,7 +14,7 @@ use std::fmt::Write;
 use ringfort_protocol::number::{format_double, parse_f64};
 use support::connection::Connection;
 use support::generator::woven::{CONNECTIONS, Turn};
-use support::generator::{Compare, Generator};
+use support::generator::{Command, Compare, Generator};
 use support::notation;
 use support::reply::{Protocol, Reply};
 use support::server::{Kind, Oracle, Server};
@@ -249,15 +249,17 @@ impl Sides {
                     is_error(ours) && oracles.into_iter().all(is_error) && oracles[0] != oracles[1];
                 are_other_errors || oracles.into_iter().any(|oracle| is_equal(oracle, ours, compare))
             };
-            let is_right = match (&oracles, &ours) {
-                ([Reply::Array(redis), Reply::Array(valkey)], Reply::Array(ours))
-                    if command.args[0] == b"EXEC"
-                        && [redis, valkey, ours].iter().all(|it| it.len() == queue.len()) =>
-                {
-                    for (oracle, in_step) in [redis, valkey].into_iter().zip(&mut in_step) {
-                        *in_step &= oracle.iter().map(is_error).eq(ours.iter().map(is_error));
+            let ran = oracles.each_ref().map(|oracle| results(command, oracle, queue.len()));
+            let is_right = match results(command, &ours, queue.len()) {
+                Some(ours) if ran != [None; 2] => {
+                    for (oracle, in_step) in ran.iter().zip(&mut in_step) {
+                        *in_step &=
+                            oracle.is_some_and(|it| it.iter().map(is_error).eq(ours.iter().map(is_error)));
                     }
-                    (0..queue.len()).all(|at| is_accepted([&redis[at], &valkey[at]], &ours[at], queue[at]))
+                    // An oracle that has aborted the transaction gives that error for each command.
+                    let of_oracles =
+                        |at: usize| [0, 1].map(|n: usize| ran[n].map_or(&oracles[n], |results| &results[at]));
+                    (0..queue.len()).all(|at: usize| is_accepted(of_oracles(at), &ours[at], queue[at]))
                 }
                 _ => is_accepted(oracles.each_ref(), &ours, command.compare),
             };
@@ -339,6 +341,14 @@ fn is_intended(redis: &Reply, ours: &Reply) -> bool {
     }
     let (Reply::Bulk(redis), Reply::Bulk(ours)) = (redis, ours) else { return false };
     INTENDED.iter().any(|group| group.contains(&redis.as_slice()) && group.contains(&ours.as_slice()))
+}
+
+/// The replies to the `queued` commands of a transaction, if `command` is an EXEC that has run them.
+fn results<'a>(command: &Command, reply: &'a Reply, queued: usize) -> Option<&'a [Reply]> {
+    match reply {
+        Reply::Array(results) if command.args[0] == b"EXEC" && results.len() == queued => Some(results),
+        _ => None,
+    }
 }
 
 fn is_error(reply: &Reply) -> bool {

@@ -69,6 +69,7 @@ impl Transport for Net {
 fn node_info(node: u8, incarnation: u64) -> NodeInfo {
     let mut info = info(node, incarnation);
     (info.address.client_port, info.address.bus_port) = (node.into(), node.into());
+    info.address.cluster_port = node.into();
     info
 }
 
