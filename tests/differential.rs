@@ -322,12 +322,14 @@ impl Sides {
 }
 
 /// Replies that differ by intention: groups of names of encodings, each with the reason why one may stand for another.
-const INTENDED: [&[&[u8]]; 3] = [
+const INTENDED: [&[&[u8]]; 4] = [
     // Redis remembers that a string was changed in place; here its bytes alone tell the encoding.
     &[b"int", b"embstr", b"raw"],
     // The servers pack small sets and lists up to different sizes.
     &[b"listpack", b"hashtable"],
     &[b"listpack", b"quicklist"],
+    // The oracles convert a sorted set before a long ZADD, even if that adds nothing.
+    &[b"listpack", b"skiplist"],
 ];
 
 fn is_intended(redis: &Reply, ours: &Reply) -> bool {
