@@ -55,6 +55,26 @@ pub(super) fn check(source: impl Read, at: u64) -> Result<bool, String> {
     each_command(source, at, |_| {})
 }
 
+/// Fails if a command would empty or swap a chosen database, which holds other keys of the cluster too.
+pub(super) fn check_beside_others(source: impl Read, choice: &Choice) -> Result<(), Failure> {
+    let (mut is_selected, mut affects_others) = (choice.has_db(0), false);
+    // Damage is reported elsewhere.
+    let _ = each_command(source, 0, |args| {
+        let is_chosen = |at| {
+            let db = args.get(at).and_then(parse_i64).and_then(|db| u8::try_from(db).ok());
+            db.is_some_and(|db| db < DATABASES && choice.has_db(db.into()))
+        };
+        match &*args.at(0).to_ascii_lowercase() {
+            b"select" => is_selected = is_chosen(1),
+            b"flushall" => affects_others = true,
+            b"flushdb" => affects_others |= is_selected,
+            b"swapdb" => affects_others |= is_chosen(1) || is_chosen(2),
+            _ => {}
+        }
+    });
+    if affects_others { Err(Failure::Cluster(FLUSHED.into())) } else { Ok(()) }
+}
+
 /// Removes the chosen keys that the commands name from the cluster, so that no command is applied to a value from before the
 /// restore. Ends at any damage, as the restore does.
 pub(super) fn remove_keys(source: impl Read, choice: &Choice, target: &Target) -> Result<(), Failure> {

@@ -130,12 +130,9 @@ pub fn restore(options: &Options, mut show: impl FnMut(&Step)) -> Result<Summary
         ));
     }
     if keys > 0 && has_commands {
-        for Part { file, .. } in &backup.parts {
-            if let Some(commands) = commands_of(file) {
-                aof::remove_keys(commands, &options.choice, &target)
-                    .map_err(|error| format!("{}: {error}", file.display()))?;
-            }
-        }
+        // A file that will be refused must not cost the cluster any key.
+        for_commands(&backup.parts, |commands| aof::check_beside_others(commands, &options.choice))?;
+        for_commands(&backup.parts, |commands| aof::remove_keys(commands, &options.choice, &target))?;
     }
     let postponed = has_commands.then(Arc::<Postponed>::default);
     let mut summary = Summary { damaged: backup.missing, ..Summary::default() };
@@ -260,6 +257,16 @@ fn check_disjoint(parts: &[Part], choice: &Choice) -> Result<(), String> {
             if seen.len() < COMPARED_KEYS_LIMIT {
                 seen.insert(fingerprint, file);
             }
+        }
+    }
+    Ok(())
+}
+
+/// Passes the commands of each file to `visit`.
+fn for_commands(parts: &[Part], visit: impl Fn(&mut dyn Read) -> Result<(), Failure>) -> Result<(), String> {
+    for Part { file, .. } in parts {
+        if let Some(mut commands) = commands_of(file) {
+            visit(&mut commands).map_err(|error| format!("{}: {error}", file.display()))?;
         }
     }
     Ok(())

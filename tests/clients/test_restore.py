@@ -245,3 +245,11 @@ def test_a_snapshot_from_the_middle_of_an_import_has_the_real_deadlines(here, re
     assert here("FLUSHALL") == "OK" and restore(tmp_path / "backup").returncode == 0
     asked = [("PEXPIRETIME", "k"), ("HPEXPIRETIME", "h", "FIELDS", 1, "f"), ("DBSIZE",)]
     assert here.pipeline(asked) == [far, [far], 2]
+
+
+@pytest.mark.parametrize("refused", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"])
+def test_a_file_that_is_refused_removes_no_key(here, restore, tmp_path, refused):
+    (file := tmp_path / "a.aof").write_bytes(commands("SET before 2", refused, "SET after 2"))
+    here("MSET", "before", 1, "after", 1)
+    assert restore(file, "--replace").returncode == 1
+    assert here("MGET", "before", "after") == [b"1", b"1"]
