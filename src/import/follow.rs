@@ -279,7 +279,7 @@ impl Import<'_> {
             }
             if !self.owns_all && self.options.existing == Existing::Refuse {
                 return Err(format!(
-                    "{} cannot go on from where the last import has ended. To begin anew, remove the cluster's keys by \
+                    "{} cannot resume from the position of the last import. To start over, remove the cluster's keys with \
                      FLUSHALL, or give --replace",
                     self.options.source
                 ));

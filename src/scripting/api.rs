@@ -35,7 +35,7 @@ pub(super) fn install(lua: &Lua, version: [u8; 3]) -> mlua::Result<()> {
         redis.set(format!("{product}_VERSION"), format!("{major}.{minor}.{patch}"))?;
         redis.set(format!("{product}_VERSION_NUM"), u32::from_be_bytes([0, major, minor, patch]))?;
     }
-    // The same name as `server_name` in INFO.
+    // INFO reports this name as `server_name`.
     redis.set("SERVER_NAME", "ringfort")?;
     for (number, (name, _)) in LEVELS.iter().enumerate() {
         redis.set(*name, number)?;

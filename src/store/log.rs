@@ -4,7 +4,7 @@
 //! do not count themselves), the database (one byte), and the command in RESP. A position in the log is an offset in
 //! bytes since the shard began. The log keeps the newest part, within its limit, so that a replica that was away for a
 //! moment goes on where it stopped. Records that a [replica](super::readers) has not been sent yet are kept even beyond the
-//! limit. A shard that nobody follows keeps its offset only.
+//! limit. A shard without replicas or other readers keeps only its offset.
 
 use std::collections::VecDeque;
 

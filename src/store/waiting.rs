@@ -36,7 +36,7 @@ impl WaiterId {
 /// its key.
 const MARKS_LIMIT: usize = 1 << 18;
 
-/// A shard does not learn when a client stops watching. Above this many marks, it drops those that nobody has requested
+/// A shard does not learn when a client stops watching. Above this many marks, it drops those that no client has requested
 /// for [`MARK_LIFE_MS`].
 const MARKS_KEPT: usize = 1_024;
 const MARK_LIFE_MS: u64 = 60_000;

@@ -22,7 +22,7 @@ def folder(tmp_path_factory):
     sign = "x509 -req -in ann.csr -CA own.crt -CAkey own.key"
     for command in [
         "req -x509 -newkey rsa:2048 -nodes -keyout own.key -out own.crt -subj /CN=cache",
-        # The same name as the trusted certificate, but another key.
+        # This certificate has the subject of the trusted one, but another key.
         f"req -x509 {CURVE} -keyout stranger.key -out stranger.crt -subj /CN=cache",
         "req -x509 -newkey ed448 -nodes -keyout ed448.key -out ed448.crt -subj /CN=cache",
         f"req -new {CURVE} -keyout ann.key -out ann.csr -subj /CN=ann",
