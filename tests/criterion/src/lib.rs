@@ -1,0 +1,1 @@
+//! An empty stand-in for `criterion`, which keeps some thirty crates out of the build of the tests.
