@@ -27,6 +27,8 @@
 //!
 //! [`tls`] encrypts connections. Their handshakes have threads of their own.
 //!
+//! `sim`, which only the unit tests contain, runs whole clusters of this code in one thread, under faults.
+//!
 //! [`ops`] shows what all of these publish: metrics, health and the log, by HTTP on the admin port.
 //!
 //! Dependencies point one way: `net` → `session` → `routing` → `commands` → `dump` → `store`, with `replication`
@@ -57,6 +59,8 @@ pub mod runtime;
 pub mod scripting;
 pub mod server;
 pub mod session;
+#[cfg(test)]
+mod sim;
 pub mod snapshots;
 pub mod store;
 pub mod telemetry;

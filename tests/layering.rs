@@ -120,6 +120,7 @@ fn nothing_names_what_lies_above_it() {
         if ["main", "lib"].contains(&module)
             || name.ends_with("/tests.rs")
             || name.contains("/tests/")
+            || module == "sim"
             || FOR_TESTS.contains(&&*name)
         {
             continue;

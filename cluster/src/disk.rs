@@ -19,7 +19,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{codec, fatal::Fatal};
+use crate::{codec, fatal::Fatal, host};
 
 /// Bytes that a frame adds to its body: length, checksum of the length, checksum of the body, 4 bytes each.
 pub(crate) const FRAME_HEADER: usize = 12;
@@ -66,7 +66,7 @@ pub(crate) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
         file.write_all_at(&[0; CHUNK][..length as usize], at)?;
         at += length;
     }
-    file.sync_all()
+    host::sync_all(file)
 }
 
 /// Makes a preallocated file that begins with `head`. It appears under its name whole, or not at all.
@@ -76,7 +76,7 @@ pub(crate) fn create(path: &Path, size: u64, head: &[u8], allocate: &Allocate) -
         let file = options().create(true).truncate(true).open(&unfinished)?;
         allocate(&file, 0..size)?;
         file.write_all_at(head, 0)?;
-        file.sync_all()?;
+        host::sync_all(&file)?;
         std::fs::rename(&unfinished, path)?;
         sync_directory(path.parent().unwrap_or(Path::new(".")))?;
         Ok(file)
@@ -126,7 +126,7 @@ pub(crate) fn create_directory(path: &Path, sync: &mut dyn FnMut(&Path) -> io::R
 
 /// Makes names that were created in a directory durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    host::sync_all(&File::open(path)?)
 }
 
 fn options() -> OpenOptions {
@@ -193,7 +193,7 @@ impl<T: Serialize + DeserializeOwned> Mirrored<T> {
             // The copy at the end first: a file that was just made has none there.
             for start in [self.room, 0] {
                 self.file.write_all_at(&copy, start)?;
-                self.file.sync_data()?;
+                host::sync_data(&self.file)?;
             }
             Ok(())
         };

@@ -24,6 +24,7 @@ pub mod directory;
 mod disk;
 pub mod events;
 pub mod fatal;
+pub mod host;
 pub mod ids;
 pub mod lease;
 pub mod placement;

@@ -16,13 +16,15 @@ use std::{
 };
 
 use ringfort_cluster::{Address, NodeId};
-use socket2::{SockRef, TcpKeepalive};
-use tokio::{net::TcpStream, time::Instant};
+use tokio::time::Instant;
 
 pub use self::stream::Stream;
 use crate::{
     config::Secrets,
-    env::names,
+    env::{
+        names,
+        net::{self, TcpStream},
+    },
     runtime::lock::lock,
     tls::{self, Connection, Demand, Identity},
 };
@@ -214,17 +216,15 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(2);
 /// Sets a connection between nodes up: small messages go at once, and a dead one is noticed.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
     let probe = Duration::from_secs(1);
-    let probes = TcpKeepalive::new().with_time(probe).with_interval(probe).with_retries(2);
-    socket.set_tcp_keepalive(&probes)?;
-    crate::env::os::limit_unacknowledged(socket, Some(SILENCE_LIMIT))
+    net::keep_alive(stream, probe, probe, 2)?;
+    net::limit_unacknowledged(stream, Some(SILENCE_LIMIT))
 }
 
 /// Switches the limit for unacknowledged bytes off. An event loop reads the other end, and may be busy for long;
 /// [`Stream::lost`] finds out whether its node is alive.
 fn let_it_be_busy(stream: &TcpStream) -> io::Result<()> {
-    crate::env::os::limit_unacknowledged(SockRef::from(stream), None)
+    net::limit_unacknowledged(stream, None)
 }
 
 /// Whether the secret may be empty: only while nobody but this machine can reach the bus.

@@ -12,11 +12,12 @@ use std::{
 };
 
 use ringfort_cluster::Address;
-use socket2::SockRef;
-use tokio::net::TcpStream;
 
 use super::{Bus, Purpose};
-use crate::tls::{Channel, Connection};
+use crate::{
+    env::net::{self, TcpStream},
+    tls::{Channel, Connection},
+};
 
 /// How often a connection is looked at. It is silent if something was sent, and nothing has come since the last look.
 const LOOK: Duration = Duration::from_secs(1);
@@ -113,7 +114,7 @@ impl Stream {
                 );
                 return;
             }
-            self.is_open.set(crate::env::os::has_unsent(SockRef::from(&self.socket)));
+            self.is_open.set(net::has_unsent(&self.socket));
         }
     }
 }
@@ -122,10 +123,9 @@ impl Stream {
 mod tests {
     use std::rc::Rc;
 
-    use ringfort_cluster::NodeId;
-    use tokio::net::TcpListener;
-
     use super::*;
+    use crate::env::net::TcpListener;
+    use ringfort_cluster::NodeId;
 
     /// A node whose control thread answers, and whose loops do not read. Returns its address, how many callers it has
     /// greeted, and a handle that ends it.
@@ -163,15 +163,15 @@ mod tests {
             let (address, greeted, serve) = busy_node().await;
             let bus = Bus::new(NodeId([1; 20]), "");
             let stream = Stream::new(bus.connect(&address, Purpose::Requests).await.unwrap());
-            assert!(!crate::env::os::has_unsent(SockRef::from(&stream.socket)));
+            assert!(!net::has_unsent(&stream.socket));
             while stream.try_write(&[0; 1 << 16]).is_ok() {}
-            assert!(crate::env::os::has_unsent(SockRef::from(&stream.socket)));
+            assert!(net::has_unsent(&stream.socket));
             // This takes longer than the limit of two seconds that other connections have.
             tokio::select! {
                 () = stream.lost(&bus, || Some(address.clone())) => panic!("it is alive"),
                 () = until(|| greeted.get() >= 4) => {}
             }
-            assert!(SockRef::from(&stream.socket).take_error().unwrap().is_none());
+            assert!(stream.socket.real().take_error().unwrap().is_none());
             assert_eq!(stream.try_read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
             // The connection stays open, and nobody greets any more.
             serve.abort();

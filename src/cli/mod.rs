@@ -24,6 +24,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+#[cfg(test)]
+pub(crate) use self::server::options_of;
+
 /// A distributed in-memory cache that speaks the Redis protocol.
 #[derive(Debug, Parser)]
 #[command(name = "ringfort", version, about, propagate_version = true)]

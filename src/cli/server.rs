@@ -179,6 +179,18 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     server::run(options).map_err(|error| error.to_string())
 }
 
+/// What a node is started with, by nothing but a command line.
+#[cfg(test)]
+pub(crate) fn options_of(words: &[String]) -> Result<Options, String> {
+    use clap::{Args as _, FromArgMatches};
+    let command = Args::augment_args(clap::Command::new("server")).no_binary_name(true);
+    let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
+    let args = Args::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+    let mut settings = Settings::default();
+    set(&args, &Variables::default(), &mut settings)?;
+    Ok(Options { maxmemory_is_option: args.maxmemory.is_some(), ..options(settings, None)? })
+}
+
 /// The configuration file that was named: as the one argument, as for redis-server, by --config, or by the environment,
 /// whose value clap takes for that of the option.
 fn config_file(args: &Args, variable: Option<OsString>) -> Result<Option<&Path>, String> {

@@ -3,7 +3,7 @@
 //! DEBUG looks only at the data of this node. For keys that other nodes serve, it returns an error. By default nobody
 //! may use it; the setting `enable-debug-command` changes that, and can only be set at start.
 
-use std::{fmt::Write, hint, sync::atomic::Ordering, thread, time::Duration};
+use std::{fmt::Write, hint, sync::atomic::Ordering, time::Duration};
 
 use ringfort_cluster::ShardId;
 use ringfort_protocol::{Args, Resp, number, reply};
@@ -18,6 +18,7 @@ use crate::{
     config::Allowed,
     dump,
     env::Clock,
+    env::blocking,
     store::{Access, DATABASES, Db, Locked, Object, Peek, Role, Value},
 };
 
@@ -174,7 +175,7 @@ fn seconds(text: &[u8]) -> Duration {
 /// Blocks the thread for this long, either asleep or by using the processor.
 fn hold(clock: &dyn Clock, time: Duration, asleep: bool) {
     if asleep {
-        return thread::sleep(time);
+        return blocking::sleep(time);
     }
     let began = clock.boot();
     while Duration::from_nanos(clock.boot() - began) < time {

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     io,
-    net::{SocketAddr, UdpSocket},
+    net::SocketAddr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -24,12 +24,12 @@ use ringfort_cluster::{
         wire::{DATAGRAM_LIMIT, Wire},
     },
 };
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::mpsc;
 
 use super::alive::HangDetector;
 use crate::{
     config::Known,
+    env::net::{self, UdpSocket},
     node::Node,
     runtime::{
         lock::lock,
@@ -264,27 +264,5 @@ fn read_all(socket: &UdpSocket, buffer: &mut [u8], mut take: impl FnMut(SocketAd
 
 /// Waits until something comes or the time is over, a beat at the longest.
 fn wait(socket: &UdpSocket, time: Duration) -> io::Result<()> {
-    let time = time.min(ringfort_cluster::lease::BEAT);
-    let limit = Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() };
-    match poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&limit)) {
-        Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Asks the system to run this thread before others. Returns what was granted, in words.
-pub fn raise_priority() -> &'static str {
-    use thread_priority::{
-        RealtimeThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy,
-        thread_native_id,
-    };
-    let policy = ThreadSchedulePolicy::Realtime(RealtimeThreadSchedulePolicy::RoundRobin);
-    let lowest = ThreadPriority::Crossplatform(1u8.try_into().expect("1 is a priority"));
-    if set_thread_priority_and_policy(thread_native_id(), lowest, policy).is_ok() {
-        return "round-robin";
-    }
-    match rustix::process::nice(-10) {
-        Ok(_) => "nice",
-        Err(_) => "normal",
-    }
+    net::wait_for_datagram(socket, time.min(ringfort_cluster::lease::BEAT))
 }

@@ -10,10 +10,7 @@ use std::{
 };
 
 use ringfort_cluster::{codec, council::Council};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::mpsc,
-};
+use tokio::sync::mpsc;
 
 use super::{
     configure, reachability, saving, survey,
@@ -22,6 +19,7 @@ use super::{
 use crate::{
     acl,
     bus::{Bus, Purpose, is_private},
+    env::net::{TcpListener, TcpStream},
     node::Node,
     replication::roles,
     runtime::tasks,

@@ -5,6 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use ringfort_cluster::{Change, MemoryLimit};
 
 use super::Control;
+use crate::runtime::tasks;
 
 /// Pause before a failed announcement is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -86,6 +87,6 @@ impl Control {
 
     async fn save_limit(&self) -> io::Result<()> {
         let node = Arc::clone(&self.node);
-        tokio::task::spawn_blocking(move || node.config.save_limit()).await?
+        tasks::blocking(move || node.config.save_limit()).await?
     }
 }

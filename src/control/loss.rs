@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     node::Node,
+    runtime::tasks,
     snapshots::{Kept, kept},
     store::{DATABASES, Role},
 };
@@ -34,7 +35,7 @@ pub struct Loss {
 /// The loss as JSON. Reads the manifests of snapshots, off the control thread.
 pub(super) async fn json(node: &Arc<Node>) -> Result<String, String> {
     let node = Arc::clone(node);
-    let loss = tokio::task::spawn_blocking(move || loss(&node, kept::list(&node))).await;
+    let loss = tasks::blocking(move || loss(&node, kept::list(&node))).await;
     Ok(serde_json::to_string(&loss.map_err(|error| error.to_string())?).expect("plain data"))
 }
 

@@ -30,6 +30,7 @@ mod users;
 use std::{
     collections::HashMap,
     convert::Infallible,
+    io,
     net::SocketAddr,
     sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
@@ -296,7 +297,7 @@ impl Control {
             };
             if let Some(why) = stopped {
                 tracing::error!(why, "agreement has stopped on this node; the node stops");
-                std::process::exit(1);
+                tasks::exit(1);
             }
             self.beats.tell(|inbox| inbox.raft = Some(view));
             self.conduct.notify_one();
@@ -326,9 +327,10 @@ impl Control {
 
     /// Writes a refusal to disk, off this thread.
     fn persist(self: Arc<Self>, member: Member) {
-        tokio::task::spawn_blocking(move || {
-            let version = self.node.topology.load().version;
-            match self.refusals.refuse(member, version) {
+        tasks::control("refusal", async move {
+            let (refusals, version) = (Arc::clone(&self.refusals), self.node.topology.load().version);
+            let written = tasks::blocking(move || refusals.refuse(member, version).map_err(io::Error::other));
+            match written.await.flatten() {
                 Ok(()) => self.beats.tell(|inbox| inbox.persisted.push(member)),
                 Err(error) => tracing::error!(%member, %error, "a refusal could not be written"),
             }
@@ -349,12 +351,12 @@ impl Control {
     /// Draws a new incarnation, gives up all roles of the old one, and asks to be admitted anew.
     async fn draw(self: Arc<Self>) {
         let directory = Arc::clone(&self.directory);
-        let drawn = tokio::task::spawn_blocking(move || directory.raise_incarnation()).await;
+        let drawn = tasks::blocking(move || directory.raise_incarnation()).await;
         let incarnation = match drawn {
             Ok(Ok(incarnation)) => incarnation,
             failed => {
                 tracing::error!(?failed, "no new incarnation could be drawn; the node stops");
-                std::process::exit(1);
+                tasks::exit(1);
             }
         };
         self.node.incarnation.store(incarnation.0, Ordering::Release);
@@ -593,7 +595,7 @@ impl Control {
 /// Ends the process, because the cluster does not admit this node. It has no lease, so it has nothing to hand over.
 fn stop_refused(error: &JoinError) -> ! {
     tracing::error!("the node stops: {error}");
-    std::process::exit(1);
+    tasks::exit(1);
 }
 
 /// Whether a node that stays could take a shard over from its primary.

@@ -47,7 +47,7 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Does what is asked of this node, off the control thread, since that may wait for the disk.
 pub(super) async fn answer(node: &Arc<Node>, order: Order) -> Report {
     let node = Arc::clone(node);
-    let answered = tokio::task::spawn_blocking(move || snapshots::answer(&node, order)).await;
+    let answered = tasks::blocking(move || snapshots::answer(&node, order)).await;
     answered.unwrap_or_else(|error| Report::Failed(error.to_string()))
 }
 

@@ -254,9 +254,8 @@ pub async fn receive(stream: &mut Connection) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
-
     use super::*;
+    use crate::env::net::TcpListener;
 
     /// A node that answers each request for the council with the same bytes, and takes its time for the handshake and
     /// for the first answer.

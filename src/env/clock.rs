@@ -1,5 +1,7 @@
 //! The machine's clocks: the time since it started, and the wall-clock time.
 
+use std::sync::Arc;
+
 use rustix::time::{ClockId, clock_gettime};
 
 use super::os;
@@ -60,6 +62,15 @@ impl Clock for SystemClock {
         let time = clock_gettime(ClockId::Realtime);
         time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
     }
+}
+
+/// The clocks of the machine that this process runs on.
+pub fn of_process() -> Arc<dyn Clock> {
+    #[cfg(test)]
+    if super::sim::is_running() {
+        return Arc::new(super::sim::clock::MachineClock::current());
+    }
+    Arc::new(SystemClock)
 }
 
 /// An instant by both clocks: the time of one turn of an event loop.

@@ -7,6 +7,8 @@ use std::{
     path::Path,
 };
 
+use ringfort_cluster::host;
+
 /// The text of a file in any of the usual encodings, with `\n` for any of the usual line ends.
 pub fn read(path: &Path) -> io::Result<String> {
     text(&fs::read(path)?).map(|text| plain_lines(&text))
@@ -71,11 +73,11 @@ pub fn replace(path: &Path, text: &str) -> io::Result<()> {
             let permissions = hand_over(&file, &old);
             file.set_permissions(permissions)?;
         }
-        file.sync_all()?;
+        host::sync_all(&file)?;
         fs::rename(&new, &path)?;
         match path.parent() {
-            Some(directory) if !directory.as_os_str().is_empty() => File::open(directory)?.sync_all(),
-            _ => File::open(".")?.sync_all(),
+            Some(directory) if !directory.as_os_str().is_empty() => host::sync_all(&File::open(directory)?),
+            _ => host::sync_all(&File::open(".")?),
         }
     })();
     if written.is_err() {

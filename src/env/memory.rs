@@ -57,6 +57,11 @@ pub struct Pools {
 impl Pools {
     /// Finds the mounted control groups.
     pub fn find() -> Self {
+        #[cfg(test)]
+        if super::sim::is_running() {
+            // A simulated machine reports nothing about its memory.
+            return Self::below(Path::new("/dev/null"));
+        }
         Self::below(Path::new("/"))
     }
 

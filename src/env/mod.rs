@@ -1,17 +1,24 @@
 //! What a node takes from the machine it runs on: time, files, random numbers, threads.
 //!
-//! State machines get the time, random numbers and bytes as arguments; only the files here ask the system.
+//! State machines get the time, random numbers and bytes as arguments; only the files here ask the system. In unit
+//! tests, simulated machines (`sim`) can take the place of the system.
 
+pub mod blocking;
 pub mod clock;
 pub mod descriptors;
 pub mod files;
+pub mod hashing;
 pub mod machine;
 pub mod memory;
 pub mod names;
+pub mod net;
 pub mod os;
 pub mod process;
 pub mod program;
 pub mod random;
+pub mod signals;
+#[cfg(test)]
+pub mod sim;
 pub mod thread;
 
 pub use clock::{Clock, Now, SystemClock, Ticker};

@@ -6,6 +6,11 @@
 /// If the system has no random numbers. Linux always has them once it has started.
 pub fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
+    #[cfg(test)]
+    if super::sim::is_running() {
+        super::sim::random(|random| random.fill(&mut bytes));
+        return bytes;
+    }
     getrandom::fill(&mut bytes).expect("the operating system gives random numbers");
     bytes
 }

@@ -1,6 +1,10 @@
-//! What the operating system reports about one thread of this process.
+//! What the operating system reports about one thread of this process, and its priority.
 
 use rustix::time::{ClockId, clock_gettime};
+use thread_priority::{
+    RealtimeThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy,
+    thread_native_id,
+};
 
 pub use super::os::Thread;
 
@@ -15,6 +19,36 @@ pub struct Usage {
 
 /// How much CPU time the calling thread has used, in nanoseconds.
 pub fn cpu_time() -> u64 {
+    #[cfg(test)]
+    if super::sim::is_running() {
+        return 0;
+    }
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+/// The calling thread, if the system reports on it.
+pub fn current() -> Option<Thread> {
+    #[cfg(test)]
+    if super::sim::is_running() {
+        return None;
+    }
+    Thread::current()
+}
+
+/// Asks the system to run this thread before others. Returns what was granted, in words.
+pub fn raise_priority() -> &'static str {
+    #[cfg(test)]
+    if super::sim::is_running() {
+        return "normal";
+    }
+    let policy = ThreadSchedulePolicy::Realtime(RealtimeThreadSchedulePolicy::RoundRobin);
+    let lowest = ThreadPriority::Crossplatform(1u8.try_into().expect("1 is a priority"));
+    if set_thread_priority_and_policy(thread_native_id(), lowest, policy).is_ok() {
+        return "round-robin";
+    }
+    match rustix::process::nice(-10) {
+        Ok(_) => "nice",
+        Err(_) => "normal",
+    }
 }

@@ -11,6 +11,7 @@ use crate::{
     commands::{CommandError, config::change},
     config::{Plan, Refused},
     control::{self, What, configure::Search},
+    runtime::tasks,
 };
 
 impl EventLoop {
@@ -35,7 +36,7 @@ impl EventLoop {
             self.ask(What::Directives(Directives(plan.of_cluster))).await.map_err(refused)?;
         }
         // Certificates may have to be read.
-        let changed = tokio::task::spawn_blocking(move || {
+        let changed = tasks::blocking(move || {
             let pairs: Vec<_> = of_node.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
             change(&node, &pairs)
         });

@@ -4,16 +4,14 @@
 //! run when no event loop wants the processor. They accept the connections of the ports for TLS, and hand them to the
 //! event loops in turn when the handshake is done.
 
-use std::{io, net::TcpStream as StdStream, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::{Semaphore, mpsc, watch},
-};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::Phase;
 use crate::{
     clients::PortKind,
+    env::net::{StdListener, StdStream, TcpListener, TcpStream},
     runtime::tasks,
     tls::{Channel, Identity, Stream},
 };
@@ -62,7 +60,7 @@ pub fn ways(loops: usize) -> (Vec<mpsc::Sender<Greeted>>, Vec<mpsc::Receiver<Gre
 /// Greets the clients of these listeners, until the node ends.
 pub fn run(
     start: Start,
-    listeners: Vec<(PortKind, std::net::TcpListener)>,
+    listeners: Vec<(PortKind, StdListener)>,
     loops: Vec<mpsc::Sender<Greeted>>,
 ) -> io::Result<()> {
     crate::env::os::lower_thread_priority(NICENESS);

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, Permissions},
     io,
-    net::{IpAddr, SocketAddr, TcpListener, UdpSocket},
+    net::SocketAddr,
     os::unix::{
         fs::{FileTypeExt, PermissionsExt},
         net::{UnixListener, UnixStream},
@@ -12,12 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
-
-use crate::env::os;
-
-/// Connections that may wait to be accepted, as in Redis (`tcp-backlog`).
-const BACKLOG: i32 = 511;
+use crate::env::net::{self, StdListener, UdpSocket};
 
 /// Datagrams that may wait for the beat thread: four beats of each of 1,000 nodes.
 const DATAGRAMS: usize = 4_096;
@@ -29,9 +24,7 @@ const DATAGRAM_ROOM: usize = 1_024;
 /// up. Returns how many fit, which the system may limit (`net.core.rmem_max`).
 pub fn datagrams(address: SocketAddr) -> io::Result<(UdpSocket, usize)> {
     let socket = UdpSocket::bind(address)?;
-    // Linux gives twice what it is asked for.
-    os::grow_receive_buffer(&socket, DATAGRAMS * DATAGRAM_ROOM / 2)?;
-    let room = SockRef::from(&socket).recv_buffer_size()? / DATAGRAM_ROOM;
+    let room = net::grow_receive_buffer(&socket, DATAGRAMS * DATAGRAM_ROOM)? / DATAGRAM_ROOM;
     Ok((socket, room))
 }
 
@@ -39,27 +32,9 @@ pub fn datagrams(address: SocketAddr) -> io::Result<(UdpSocket, usize)> {
 #[derive(Debug)]
 pub enum Listener {
     /// Of TCP.
-    Tcp(TcpListener),
+    Tcp(StdListener),
     /// A Unix socket, with its file.
     Unix(UnixListener, Arc<str>),
-}
-
-/// Listens on an address. Several listeners may share it, and the system spreads connections over them. `only_v6`: an
-/// IPv6 address that stands for all of them leaves those of IPv4 to others.
-pub fn listen(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
-    let socket = open(address, only_v6)?;
-    socket.set_reuse_port(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
-
-/// Fails if anybody listens on the address already: with shared ports, listening itself would not.
-pub fn check_free(address: SocketAddr, only_v6: bool) -> io::Result<()> {
-    let socket = open(address, only_v6)?;
-    socket.bind(&address.into())?;
-    socket.listen(1)
 }
 
 impl Listener {
@@ -70,21 +45,6 @@ impl Listener {
             Self::Unix(listener, file) => Self::Unix(listener.try_clone()?, Arc::clone(file)),
         })
     }
-}
-
-/// Whether this machine has an address.
-pub fn is_here(address: IpAddr) -> bool {
-    let any_port = SocketAddr::new(address, 0);
-    open(any_port, true).and_then(|socket| socket.bind(&any_port.into())).is_ok()
-}
-
-fn open(address: SocketAddr, only_v6: bool) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    if only_v6 && address.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    Ok(socket)
 }
 
 /// Listens on a Unix socket, whose file gets these permissions; 0: those that the process gives to files. Replaces a
@@ -111,6 +71,7 @@ pub fn listen_unix(file: &Path, permissions: u32) -> io::Result<UnixListener> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::env::net::{check_free, is_here, listen};
 
     #[test]
     fn beats_of_a_thousand_nodes_find_room_as_far_as_the_system_allows() {
@@ -123,7 +84,7 @@ mod tests {
             DATAGRAMS.min(2 * most / DATAGRAM_ROOM)
         };
         assert!(room >= expected, "{room} of {expected}");
-        let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         for number in 0..expected as u32 {
             sender.send_to(&number.to_le_bytes(), socket.local_addr().unwrap()).unwrap();
         }

@@ -36,10 +36,7 @@ use std::{
 use ringfort_cluster::Version;
 use ringfort_protocol::OwnedArgs;
 use rustc_hash::FxBuildHasher;
-use tokio::{
-    net::TcpStream,
-    sync::{Notify, mpsc, watch},
-};
+use tokio::sync::{Notify, mpsc, watch};
 
 use self::{
     budget::Accounts,
@@ -62,6 +59,7 @@ use crate::{
         shutdown,
     },
     control,
+    env::net::TcpStream,
     node::Node,
     outlet,
     pubsub::Receipt,
@@ -188,15 +186,16 @@ pub(crate) struct EventLoop {
     readers: Cell<u32>,
 }
 
-/// Runs an event loop on this thread until it is told to stop.
-pub fn run(start: Start) -> io::Result<()> {
+/// Starts an event loop on a thread of its own. `guard` is dropped when the loop has ended.
+pub fn start(start: Start, guard: impl Send + 'static) -> io::Result<()> {
     let busy_pause = BusyPause::default();
     let before_sleep = busy_pause.clone();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .on_thread_park(move || before_sleep.wait())
-        .build_local(Default::default())?;
-    runtime.block_on(EventLoop::run(start, busy_pause))
+    let name = format!("loop-{}", start.index);
+    let main = move || async move {
+        let _guard = guard;
+        EventLoop::run(start, busy_pause).await
+    };
+    tasks::event_loop(&name, move || before_sleep.wait(), main)
 }
 
 impl EventLoop {

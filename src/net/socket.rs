@@ -12,15 +12,16 @@ use std::{
     time::Duration,
 };
 
-use socket2::{SockRef, TcpKeepalive};
+use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, ReadBuf},
-    net::{TcpListener, TcpStream, UnixListener, UnixStream, tcp, unix},
+    net::{UnixListener, UnixStream, unix},
 };
 
 use super::listen::Listener;
 use crate::{
     clients::Endpoint,
+    env::net::{self, TcpListener, TcpStream},
     tls::{self, Channel},
 };
 
@@ -128,15 +129,14 @@ const PROBES: u32 = 3;
 pub(crate) fn keep_alive(stream: &TcpStream, seconds: u32) -> io::Result<()> {
     let time = Duration::from_secs(seconds.into());
     let interval = (time / 3).max(Duration::from_secs(1));
-    let probes = TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(PROBES);
-    SockRef::from(stream).set_tcp_keepalive(&probes)
+    net::keep_alive(stream, time, interval, PROBES)
 }
 
 /// The half of a socket that is read from.
 pub(super) enum Reads {
-    Tcp(tcp::OwnedReadHalf),
+    Tcp(net::OwnedReadHalf),
     Unix(unix::OwnedReadHalf),
-    Tls(tcp::OwnedReadHalf, Rc<RefCell<Channel>>),
+    Tls(net::OwnedReadHalf, Rc<RefCell<Channel>>),
 }
 
 impl Reads {
@@ -188,14 +188,14 @@ impl Reads {
 
 /// The half of a socket that is written to.
 pub(super) enum Writes {
-    Tcp(tcp::OwnedWriteHalf),
+    Tcp(net::OwnedWriteHalf),
     Unix(unix::OwnedWriteHalf),
     Tls(TlsWrites),
 }
 
 /// The half of an encrypted connection that is written to. When it is dropped, the client is told that nothing more comes.
 pub(super) struct TlsWrites {
-    half: tcp::OwnedWriteHalf,
+    half: net::OwnedWriteHalf,
     channel: Rc<RefCell<Channel>>,
 }
 
@@ -230,10 +230,10 @@ impl Writes {
     /// that only when a large part of the send buffer is free, which takes long with a slow reader.
     pub(super) fn probe(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Self::Tcp(writes) => SockRef::from(writes.as_ref()).send_vectored(pieces),
+            Self::Tcp(writes) => net::send_now(writes.as_ref(), pieces),
             Self::Unix(writes) => SockRef::from(writes.as_ref()).send_vectored(pieces),
             Self::Tls(TlsWrites { half, channel }) => {
-                channel.borrow_mut().send(pieces, |tls| SockRef::from(half.as_ref()).send(tls))
+                channel.borrow_mut().send(pieces, |tls| net::send_now(half.as_ref(), &[IoSlice::new(tls)]))
             }
         }
     }

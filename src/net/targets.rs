@@ -13,7 +13,6 @@ use std::{
 use ringfort_protocol::{encode_command, reply};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
     time::{Instant, sleep_until, timeout},
 };
 
@@ -24,6 +23,7 @@ use crate::{
         generic::migrate::{Target, Transfer, refusal},
     },
     env::names,
+    env::net::TcpStream,
     runtime::tasks,
 };
 

@@ -8,13 +8,13 @@ use std::{
 use ringfort_protocol::{Resp, encode_command};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
     task::yield_now,
 };
 
 use super::*;
 use crate::{
     env::Clock,
+    env::net::{StdStream, TcpListener, TcpStream},
     node::testing,
     routing::frame,
     store::{Key, Role},
@@ -74,7 +74,7 @@ fn command(words: &[&str]) -> Vec<u8> {
 async fn a_silent_connection_is_given_up_after_three_probes() {
     let (_there, here) = connected().await;
     keep_alive(&here, 300).unwrap();
-    let socket = socket2::SockRef::from(&here);
+    let socket = socket2::SockRef::from(here.real());
     assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
     assert_eq!(socket.tcp_keepalive_interval().unwrap(), Duration::from_secs(100));
     assert_eq!(socket.tcp_keepalive_retries().unwrap(), 3);
@@ -427,11 +427,16 @@ fn nothing_is_run_for_a_node_once_it_is_known_to_be_dead() {
         let sent = peer_request(1, &["SET", "k", "v"]);
         // Which of several things that have happened a task sees first is left to chance.
         for _ in 0..32 {
-            let [mut there, mut other_there] = [connected().await, connected().await]
-                .map(|(there, here)| (there.into_std().unwrap(), here.into_std().unwrap()));
-            let (key, other_here) =
-                (this.new_key(), TcpStream::from_std(other_there.1.try_clone().unwrap()).unwrap());
-            let connection = PeerConnection::new(there.1.try_clone().unwrap().into(), key).unwrap();
+            let [mut there, mut other_there]: [(std::net::TcpStream, std::net::TcpStream); 2] =
+                [connected().await, connected().await].map(|ends| {
+                    <[_; 2]>::from(ends).map(|end| end.into_std().unwrap().real().try_clone().unwrap()).into()
+                });
+            let (key, other_here) = (
+                this.new_key(),
+                TcpStream::from_std(StdStream::Real(other_there.1.try_clone().unwrap())).unwrap(),
+            );
+            let connection =
+                PeerConnection::new(StdStream::Real(there.1.try_clone().unwrap()).into(), key).unwrap();
             this.peers.borrow_mut().insert(key, Rc::clone(&connection));
             tasks::local("peer", link::serve(Rc::clone(&this), Rc::clone(&connection)));
             let_all_run(10).await;

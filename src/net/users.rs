@@ -15,6 +15,7 @@ use crate::{
     control::What,
     env::files,
     routing::{Asker, LogPositions},
+    runtime::tasks,
 };
 
 impl EventLoop {
@@ -82,5 +83,5 @@ pub(super) fn changed(users: &Users) -> BTreeMap<String, String> {
 pub(super) async fn beside<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    tasks::blocking(work).await?
 }

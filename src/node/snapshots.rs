@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     path::{Path, PathBuf},
     sync::{
-        Arc, Condvar, Mutex,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use crate::{
     dump::manifest::{SavedFile, Section},
+    env::blocking::Condvar,
     runtime::lock::lock,
     store::Shard,
 };
@@ -297,7 +298,7 @@ impl Loads {
                 queue.running += 1;
                 return load;
             }
-            queue = self.more.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner);
+            queue = self.more.wait(&self.queue, queue, None);
         }
     }
 

@@ -16,7 +16,6 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
 
@@ -30,6 +29,7 @@ use super::{
 use crate::{
     config::AdminAuth,
     control::{events, status},
+    env::net::{TcpListener, TcpStream},
     log,
     runtime::tasks,
     tls::{Connection, Identity},
@@ -182,7 +182,7 @@ impl Server {
                 let _turn = turn;
                 work(&ops)
             };
-            tokio::task::spawn_blocking(on_thread).await
+            tasks::blocking(on_thread).await
         };
         match tokio::time::timeout(ANSWER_LIMIT, gathering).await {
             Ok(Ok(answer)) => answer,

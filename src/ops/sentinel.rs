@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, Write as _},
+    io,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -18,7 +18,6 @@ use ringfort_protocol::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
     sync::{Semaphore, broadcast},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,6 +33,7 @@ use crate::{
     },
     config::Settings,
     env::Now,
+    env::net::{TcpListener, TcpStream, send_now},
     net::{TOO_MANY, keep_alive},
     node::Node,
     pubsub::Count,
@@ -166,7 +166,11 @@ impl Sentinel {
         if let Some(node) = self.node() {
             node.stats.connections_refused.add(1);
         }
-        if is_tls { Ok(()) } else { socket.into_std()?.write_all(format!("-{TOO_MANY}\r\n").as_bytes()) }
+        if is_tls {
+            Ok(())
+        } else {
+            send_now(&socket, &[io::IoSlice::new(format!("-{TOO_MANY}\r\n").as_bytes())]).map(drop)
+        }
     }
 
     async fn answer(&self, socket: TcpStream, identity: Option<&Identity>) -> io::Result<()> {

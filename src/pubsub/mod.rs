@@ -15,7 +15,7 @@ mod tests;
 mod tracking;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -46,6 +46,7 @@ use crate::{
         PortKind,
         mailbox::{Bound, Mailbox, Post},
     },
+    env::hashing::HashMap,
     runtime::lock::lock,
 };
 

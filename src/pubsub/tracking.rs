@@ -5,7 +5,7 @@
 //! a key, or everything.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     num::NonZeroUsize,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -22,6 +22,7 @@ use crate::{
         mailbox::{Bound, Mailbox, Post},
         tracking::Mode,
     },
+    env::hashing::HashMap,
     runtime::lock::lock,
     store::allocated,
 };

@@ -504,7 +504,9 @@ mod tests {
             });
             let node = Arc::new(testing::node());
             let pace = Rc::new(Pace::new(Arc::clone(&node)));
-            let ended = follow(node, buffer(), pace, replica.into()).await.unwrap_err();
+            let ended = follow(node, buffer(), pace, crate::env::net::StdStream::Real(replica).into())
+                .await
+                .unwrap_err();
             assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof);
             assert!(turns.get() >= reads, "{} turns in {reads} reads", turns.get());
         });

@@ -12,7 +12,7 @@ use std::{
 use crossbeam_channel::{Receiver, Sender};
 
 use super::{Parking, PendingId, Router};
-use crate::{node::Node, runtime::lock::lock};
+use crate::{env::blocking, node::Node, runtime::lock::lock};
 
 /// Threads that work.
 pub const WORKERS: usize = 4;
@@ -73,8 +73,7 @@ impl Run {
 
 impl Workers {
     pub(super) fn give(&self, work: Work) {
-        // This end keeps the channel open.
-        let _ = self.give.send(work);
+        blocking::send(&self.give, work);
     }
 
     pub(super) fn begin(&self, run: &Arc<Run>) {
@@ -108,7 +107,7 @@ impl Workers {
 pub fn work(node: Arc<Node>, parking: Arc<Parking>, seed: u64) {
     let mut router = Router::new(node, parking, usize::MAX, seed);
     let parking = Arc::clone(&router.parking);
-    while let Ok(work) = parking.workers.take.recv() {
+    while let Some(work) = blocking::receive(&parking.workers.take) {
         router.do_work(work);
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::runtime::RuntimeMetrics;
 
-use crate::env::thread::{Thread, Usage};
+use crate::env::thread::{self, Thread, Usage};
 
 /// When a thread last showed that it turns, by [`crate::env::Clock::boot`].
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Loop {
     /// To be called once, within the loop's runtime: its figures can be read from then on.
     pub fn begin(&self) {
         self.runtime.get_or_init(|| tokio::runtime::Handle::current().metrics());
-        if let Some(thread) = Thread::current() {
+        if let Some(thread) = thread::current() {
             self.thread.get_or_init(|| thread);
         }
         BLOCKED.with(|shown| shown.get_or_init(|| Arc::clone(&self.blocked)).store(false, Relaxed));

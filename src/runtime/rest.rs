@@ -3,9 +3,9 @@
 //! Where all processors are busy, the system lets a thread work for some milliseconds before another one gets its turn. A
 //! thread that rests after each short step delays nobody for longer than such a step.
 
-use std::{cell::Cell, thread, time::Duration};
+use std::{cell::Cell, time::Duration};
 
-use crate::env::thread::cpu_time;
+use crate::env::{blocking, thread::cpu_time};
 
 /// The shortest rest.
 const SHORTEST: Duration = Duration::from_micros(200);
@@ -20,7 +20,7 @@ thread_local! {
 
 /// Rests for as long as this thread has used a processor since it last rested.
 pub fn rest() {
-    thread::sleep(worked().clamp(SHORTEST, LONGEST));
+    blocking::sleep(worked().clamp(SHORTEST, LONGEST));
     RESTED.set(cpu_time());
 }
 

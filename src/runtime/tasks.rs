@@ -1,30 +1,97 @@
-//! Tasks and threads: each is started here, with a name.
+//! Tasks and threads: each is started here, with a name. In a simulation, they belong to a simulated process.
 
-use std::{future::Future, io, thread};
+use std::{io, thread};
+
+#[cfg(test)]
+use crate::env::sim::{self, coroutine, process};
+
+/// Bytes of stack of each thread, of which the system gives out what is used: functions in Lua may call each other 200 deep.
+const STACK: usize = 8 << 20;
 
 /// Starts a task of an event loop, on its own thread.
 pub fn local(name: &'static str, task: impl Future<Output = ()> + 'static) {
     tracing::trace!(name, "task");
+    #[cfg(test)]
+    let task: std::pin::Pin<Box<dyn Future<Output = ()>>> =
+        if sim::is_running() { Box::pin(process::adopt(Box::pin(task))) } else { Box::pin(task) };
     tokio::task::spawn_local(task);
 }
 
 /// Starts a task of the control thread.
 pub fn control(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    // A simulation has one runtime for all tasks.
+    #[cfg(test)]
+    if sim::is_running() {
+        return local(name, task);
+    }
     tracing::trace!(name, "task");
     tokio::spawn(task);
 }
 
-/// Bytes of stack of each thread, of which the system gives out what is used: functions in Lua may call each other 200 deep.
-const STACK: usize = 8 << 20;
+/// Starts blocking work on a thread of the runtime's pool. It goes on if the result is dropped, which fails only if the
+/// work panics.
+pub fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+    work: F,
+) -> impl Future<Output = io::Result<T>> + Send + use<T, F> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let result = async { receiver.await.map_err(|_| io::Error::other("the work has panicked")) };
+    #[cfg(test)]
+    if sim::is_running() {
+        process::spawn_thread("blocking", async move {
+            let output = work();
+            // The time for which the work has blocked passes here.
+            tokio::task::yield_now().await;
+            drop(sender.send(output));
+        });
+        return result;
+    }
+    tokio::task::spawn_blocking(move || drop(sender.send(work())));
+    result
+}
 
 /// Starts a thread. If it ends with an error, the node cannot go on: it says so and stops.
 pub fn thread(name: &str, work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
     let label = name.to_owned();
-    let guarded = move || {
-        if let Err(error) = work() {
-            tracing::error!(thread = label, %error, "a thread of the node failed; the node stops");
-            std::process::exit(1);
-        }
-    };
+    let guarded = move || exit_on_error(&label, work());
+    #[cfg(test)]
+    if sim::is_running() {
+        coroutine::spawn(name, guarded);
+        return Ok(());
+    }
     thread::Builder::new().name(name.to_owned()).stack_size(STACK).spawn(guarded).map(drop)
+}
+
+/// Starts a [`thread`] with a runtime of its own, which runs the future that `main` returns. The runtime calls
+/// `before_sleep` whenever it runs out of work.
+pub fn event_loop<F: Future<Output = io::Result<()>> + 'static>(
+    name: &str,
+    before_sleep: impl Fn() + Send + Sync + 'static,
+    main: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<()> {
+    #[cfg(test)]
+    if sim::is_running() {
+        let label = name.to_owned();
+        process::spawn_thread(name, async move { exit_on_error(&label, main().await) });
+        return Ok(());
+    }
+    thread(name, move || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_all().on_thread_park(before_sleep).build_local(Default::default())?.block_on(main())
+    })
+}
+
+fn exit_on_error(thread: &str, result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::error!(thread, %error, "a thread of the node failed; the node stops");
+        exit(1);
+    }
+}
+
+/// Ends the process at once.
+pub fn exit(status: i32) -> ! {
+    #[cfg(test)]
+    if sim::is_running() {
+        process::exit(status);
+    }
+    std::process::exit(status)
 }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     node::Node,
+    runtime::tasks,
     tls::{Marks, marks},
 };
 
@@ -20,14 +21,14 @@ pub(super) async fn keep_fresh(node: Arc<Node>) {
         // Without TLS at the start, there is none later.
         let Some(known) = node.config.identity().marks() else { return };
         let looking = Arc::clone(&node);
-        let looked = tokio::task::spawn_blocking(move || marks(&looking.config.load().tls)).await;
+        let looked = tasks::blocking(move || marks(&looking.config.load().tls)).await;
         let Ok(now) = looked else { continue };
         let is_settled = std::mem::replace(&mut seen, now.clone()) == now;
         if !is_settled || now == known || refused.as_ref() == Some(&now) {
             continue;
         }
         let renewing = Arc::clone(&node);
-        match tokio::task::spawn_blocking(move || renewing.config.renew_identity()).await {
+        match tasks::blocking(move || renewing.config.renew_identity()).await {
             Ok(Ok(())) => tracing::info!("new TLS certificates are in force"),
             Ok(Err(error)) => {
                 tracing::error!(%error, "new TLS certificates cannot be used; the old ones stay in force");

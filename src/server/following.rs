@@ -7,7 +7,6 @@
 use std::{
     io,
     sync::{Arc, atomic::Ordering::Relaxed},
-    thread,
     time::Duration,
 };
 
@@ -15,6 +14,7 @@ use ringfort_cluster::council::Council;
 
 use crate::{
     commands::connection::login_of_nodes,
+    env::blocking,
     import::{
         Address, Choice,
         follow::{self, Existing, Expiry, Options, Progress},
@@ -60,7 +60,7 @@ pub(super) fn follow(node: &Arc<Node>, council: &Arc<Council>, own: &Own) -> io:
                 show(node, &options.source, reached);
             }
         }
-        thread::sleep(pause);
+        blocking::sleep(pause);
     }
 }
 

@@ -13,9 +13,10 @@ use futures_util::{
     future::{join_all, select_ok},
 };
 use ringfort_cluster::{Address, NodeId};
-use tokio::{net::TcpListener, time::timeout};
+use tokio::time::timeout;
 
 use crate::bus::{Bus, Purpose, is_private};
+use crate::env::net::TcpListener;
 
 /// How long a node may take to say that it is new.
 const GREETING_LIMIT: Duration = Duration::from_secs(1);

@@ -12,8 +12,6 @@ use ringfort_cluster::{
     directory::Directory,
 };
 
-use tokio::net::TcpListener;
-
 use super::{Options, StartError, founding};
 use crate::{
     bus::Bus,
@@ -21,7 +19,7 @@ use crate::{
         events,
         transport::{Ask, Calls, Told},
     },
-    env::{Clock, SystemClock, random},
+    env::{Clock, clock, net::TcpListener, random},
     runtime::tasks,
 };
 
@@ -73,9 +71,10 @@ pub(super) async fn enter(
         })
     };
     let settings = CouncilSettings {
-        log_bytes: LOG_BYTES,
+        // A small log makes simulated nodes start quickly and take snapshots of it often.
+        log_bytes: if cfg!(test) { LOG_BYTES / 32 } else { LOG_BYTES },
         spawn,
-        wall_ms: || SystemClock.wall_ms(),
+        wall_ms: || clock::of_process().wall_ms(),
         tell_directives: events::tell_directives,
     };
     let council = Arc::new(Council::open(directory, Arc::new(way.calls.clone()), settings).await?);

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -10,6 +10,7 @@ use std::{
 use super::{Options, StartError};
 use crate::{
     clients::PortKind,
+    env::net::{self, StdListener, UdpSocket},
     net::{
         handshakes,
         listen::{self, Listener},
@@ -70,7 +71,7 @@ impl Addresses {
     /// Leaves out optional addresses that the machine does not have. Other nodes reach the node by the address that it
     /// announces if that is one of these, else by the first that is not for this machine alone, else by the first.
     pub(super) fn of(options: &Options) -> Result<Self, StartError> {
-        let is_wanted = |bind: &&Bind| !bind.is_optional || listen::is_here(bind.address);
+        let is_wanted = |bind: &&Bind| !bind.is_optional || net::is_here(bind.address);
         let all: Vec<IpAddr> = options.bind.iter().filter(is_wanted).map(|bind| bind.address).collect();
         let announced = options.announce_host.as_ref().and_then(|host| host.parse::<IpAddr>().ok());
         let main = announced.filter(|address| all.contains(address));
@@ -90,8 +91,8 @@ impl Addresses {
         port: u16,
         what: &'static str,
         option: &'static str,
-        listen: impl Fn(SocketAddr, bool) -> std::io::Result<TcpListener>,
-    ) -> Result<Vec<TcpListener>, StartError> {
+        listen: impl Fn(SocketAddr, bool) -> std::io::Result<StdListener>,
+    ) -> Result<Vec<StdListener>, StartError> {
         // Where a node listens on all addresses of IPv6 alone, these stand for those of IPv4, too.
         let only_v6 = self.all.iter().any(IpAddr::is_ipv4);
         let one = |address: &IpAddr| {
@@ -117,10 +118,10 @@ pub(super) struct Listeners {
     /// Those of each event loop.
     pub(super) clients: Vec<Vec<(PortKind, Listener)>>,
     /// For clients that speak TLS: those of each thread that greets them.
-    pub(super) tls: Vec<Vec<(PortKind, TcpListener)>>,
-    pub(super) admin: Vec<TcpListener>,
-    pub(super) sentinel: Vec<TcpListener>,
-    pub(super) bus: Vec<TcpListener>,
+    pub(super) tls: Vec<Vec<(PortKind, StdListener)>>,
+    pub(super) admin: Vec<StdListener>,
+    pub(super) sentinel: Vec<StdListener>,
+    pub(super) bus: Vec<StdListener>,
     /// With the number of beats that may wait.
     pub(super) beats: (UdpSocket, usize),
     pub(super) file: Option<SocketFile>,
@@ -180,9 +181,9 @@ impl Listeners {
 }
 
 /// Listens if nobody else does.
-fn free(address: SocketAddr, only_v6: bool) -> std::io::Result<TcpListener> {
-    listen::check_free(address, only_v6)?;
-    listen::listen(address, only_v6)
+fn free(address: SocketAddr, only_v6: bool) -> std::io::Result<StdListener> {
+    net::check_free(address, only_v6)?;
+    net::listen(address, only_v6)
 }
 
 /// Listeners of so many threads, which share these ports: kind of port, number (0: none), what it is for, option.
@@ -190,13 +191,13 @@ fn shared(
     addresses: &Addresses,
     threads: usize,
     doors: &[(PortKind, u16, &'static str, &'static str)],
-) -> Result<Vec<Vec<(PortKind, TcpListener)>>, StartError> {
+) -> Result<Vec<Vec<(PortKind, StdListener)>>, StartError> {
     let mut all: Vec<Vec<_>> = (0..threads).map(|_| Vec::new()).collect();
     for (door, port, what, option) in doors.iter().copied().filter(|door| door.1 > 0) {
         for (index, of_thread) in all.iter_mut().enumerate() {
             let listeners = match index {
                 0 => addresses.listen(port, what, option, free)?,
-                _ => addresses.listen(port, what, option, listen::listen)?,
+                _ => addresses.listen(port, what, option, net::listen)?,
             };
             of_thread.extend(listeners.into_iter().map(|listener| (door, listener)));
         }

@@ -17,7 +17,7 @@ mod users;
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -45,7 +45,13 @@ use crate::{
     commands::{access::catalog, functions},
     config::{self, Config, LimitFile, Secrets},
     control::{self, beats::Beats, transport::Calls},
-    env::{Clock, SystemClock, random},
+    env::{
+        clock,
+        net::{TcpListener, UdpSocket},
+        random,
+        signals::StopSignals,
+        thread,
+    },
     log,
     net::{self, Phase, handshakes},
     node::{Node, memory::Memory, snapshots::Snapshots},
@@ -231,7 +237,8 @@ pub fn run(options: Options) -> Result<(), StartError> {
     runtime.block_on(serve(options))
 }
 
-async fn serve(mut options: Options) -> Result<(), StartError> {
+/// Runs a node on the current runtime, as its control thread.
+pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let bound = Addresses::of(&options)?;
     let host = announced(&options, &bound);
     if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
@@ -252,7 +259,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
     let directory = Arc::new(Directory::open(&options.data_dir, NodeId(random::bytes()))?);
     let refusals = Arc::new(Refusals::open(&directory)?);
     let limit_file = LimitFile::open(&options.data_dir, options.maxmemory_is_option, &mut options.settings)?;
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+    let clock = clock::of_process();
     let started = clock.boot();
     let requirepass = options.settings.requirepass.clone();
     let users = Users::new(catalog(), Sources { given: given.clone(), requirepass, ..Sources::default() });
@@ -262,11 +269,11 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
     // Where all clients must speak TLS, those that ask for a master must, too.
     let of_sentinel = (options.port == 0).then(|| Arc::clone(&identity));
     for listener in listeners.admin {
-        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let listener = TcpListener::from_std(listener)?;
         tasks::control("admin", ops::http::serve(Arc::clone(&ops), listener, of_admin.clone()));
     }
     for listener in listeners.sentinel {
-        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let listener = TcpListener::from_std(listener)?;
         tasks::control("sentinel", ops::sentinel::serve(Arc::clone(&ops), listener, of_sentinel.clone()));
     }
     tasks::control("systemd", ops::systemd::report(Arc::clone(&ops)));
@@ -279,7 +286,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
     let comes_back = directory.cluster();
     let loading = net::loading::start(&listeners.clients)?;
     let bus_listeners: Vec<_> =
-        listeners.bus.into_iter().map(tokio::net::TcpListener::from_std).collect::<io::Result<_>>()?;
+        listeners.bus.into_iter().map(TcpListener::from_std).collect::<io::Result<_>>()?;
     let way = joining::Way { addresses: &addresses, bus: &bus, listeners: &bus_listeners, calls: &calls };
     let council = joining::enter(&options, way, &directory, &info, &*clock).await?;
 
@@ -373,6 +380,8 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
         acked: Default::default(),
         source: Default::default(),
     });
+    #[cfg(test)]
+    crate::env::sim::process::expose(&node);
     control::configure::adopt_settings(&node, &topology);
     // The event loops need a topology from the start, to route requests by it.
     node.topology.store(Arc::clone(&topology));
@@ -448,12 +457,7 @@ async fn serve(mut options: Options) -> Result<(), StartError> {
             parking: Arc::clone(&parking),
             seed: u64::from_le_bytes(random::bytes()),
         };
-        let running = running.clone();
-        tasks::thread(&format!("loop-{index}"), move || {
-            // Dropped when the loop has ended.
-            let _running = running;
-            net::run(start)
-        })?;
+        net::start(start, running.clone())?;
     }
     for index in 0..WORKERS {
         let (node, parking) = (Arc::clone(&node), Arc::clone(&parking));
@@ -518,15 +522,10 @@ fn client_port(options: &Options, bound: &Addresses) -> Own {
 
 /// Asks the node to stop whenever the process gets SIGTERM or SIGINT.
 fn ask_at_signals(node: Arc<Node>) -> io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut signals = StopSignals::install()?;
     Ok(async move {
         loop {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
+            signals.next().await;
             node.stopping.ask(Stop::Gracefully);
         }
     })
@@ -591,7 +590,7 @@ fn start_beats(
     let agent = Agent::new(now, me, wires, quiet, refusals.all());
     let (node, beats) = (Arc::clone(node), Arc::clone(beats));
     tasks::thread("beats", move || {
-        let priority = control::beats::raise_priority();
+        let priority = thread::raise_priority();
         tracing::info!(priority, "beats have a thread of their own");
         control::beats::run(&node, cluster, &beats, agent, clocks, &socket, &out)
     })

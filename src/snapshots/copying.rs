@@ -9,7 +9,6 @@
 
 use std::{
     io::{self, Seek, Write},
-    thread,
     time::Duration,
 };
 
@@ -18,6 +17,7 @@ use ringfort_cluster::{Incarnation, Member, NodeId, ShardId};
 use super::large::LargeValues;
 use crate::{
     dump::rdb::Writer,
+    env::blocking,
     node::Node,
     replication::{apply::Applier, copying},
     runtime::rest::rest,
@@ -62,7 +62,7 @@ pub fn copy(
             if !goes_on() {
                 return Ok(Copied::Stopped);
             }
-            thread::sleep(BUSY_PAUSE);
+            blocking::sleep(BUSY_PAUSE);
             continue;
         };
         if !matches!(shard.core.role, Role::Primary | Role::Sealed) {

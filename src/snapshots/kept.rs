@@ -144,5 +144,5 @@ pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
 
 /// Has the names in a directory written to the disk.
 pub(super) fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    ringfort_cluster::host::sync_all(&File::open(directory)?)
 }

@@ -3,13 +3,14 @@
 //! A node that becomes the primary of a shard which it is to load lends the shard to a loader, before any request sees
 //! it. So nobody is served from half a shard. Shards that requests wait for come first.
 
-use std::{sync::atomic::Ordering, thread, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use ringfort_cluster::{Epoch, Offset};
 
 use crate::{
     commands::rebuild,
     dump::rdb::{Item, Key, Value},
+    env::blocking,
     node::{
         Node,
         snapshots::{Load, Saved},
@@ -163,6 +164,6 @@ fn make_room(node: &Node) -> bool {
         if node.memory.pressure.is_full(&node.store, settings.policy, &gauge, now) || waited >= ROOM_LIMIT {
             return false;
         }
-        thread::sleep(ROOM_PAUSE);
+        blocking::sleep(ROOM_PAUSE);
     }
 }

@@ -7,12 +7,11 @@ use std::{
     fs::{self, File},
     io::{self, Seek, SeekFrom, Write},
     path::Path,
-    sync::{Arc, PoisonError},
-    thread,
+    sync::Arc,
     time::Duration,
 };
 
-use ringfort_cluster::ShardId;
+use ringfort_cluster::{ShardId, host};
 
 use super::{
     Report,
@@ -28,6 +27,7 @@ use crate::{
         manifest::{SavedFile, Section},
         rdb::Writer,
     },
+    env::blocking,
     node::{
         Node,
         snapshots::{BUSY, Outcome, Part, Then, Work},
@@ -153,7 +153,7 @@ fn until_given_up(part: &Part) {
     lock(&part.work).then = Then::GiveUp;
     part.more.notify_one();
     while lock(&part.work).result.is_none() {
-        thread::sleep(GIVE_UP_PAUSE);
+        blocking::sleep(GIVE_UP_PAUSE);
     }
 }
 
@@ -169,7 +169,7 @@ fn watch_leader(node: &Node, part: &Arc<Part>) {
             return end(node, &part.id, if is_complete { Ok(()) } else { Err(LEADER_GONE.into()) });
         }
         let work = lock(&part.work);
-        drop(part.more.wait_timeout(work, LOOK));
+        drop(part.more.wait(&part.work, work, Some(LOOK)));
     }
 }
 
@@ -186,7 +186,7 @@ fn write(node: &Node, part: &Part) -> Result<SavedFile, String> {
         // What was taken back may have been longer than what stands there now.
         let bytes = out.stream_position()?;
         out.set_len(bytes)?;
-        out.sync_all()?;
+        host::sync_all(&out)?;
         fs::rename(&unfinished, &file)?;
         kept::sync(&directory)?;
         Ok(SavedFile { node: node.id.to_string(), name, bytes, sections })
@@ -242,7 +242,7 @@ fn next(node: &Node, part: &Part) -> io::Result<Option<ShardId>> {
             Then::Finish => return Ok(None),
             Then::Wait => {}
         }
-        work = part.more.wait_timeout(work, LOOK).unwrap_or_else(PoisonError::into_inner).0;
+        work = part.more.wait(&part.work, work, Some(LOOK));
         let silence = node.clock.boot().saturating_sub(work.asked);
         if Duration::from_nanos(silence) >= LEADER_LIMIT {
             return Err(io::Error::other(LEADER_GONE));
@@ -289,7 +289,7 @@ impl Write for Steady {
         let written = self.file.write(bytes)?;
         self.unsynced += written as u64;
         if self.unsynced >= SYNC_EACH {
-            self.file.sync_data()?;
+            host::sync_data(&self.file)?;
             self.unsynced = 0;
         }
         rest();

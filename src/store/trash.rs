@@ -1,15 +1,15 @@
 //! Frees removed data on a thread of its own, so that no request waits for it.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    thread,
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use super::{Object, shard::Cleared};
-use crate::runtime::rest::rest_if_due;
+use crate::{
+    env::blocking,
+    runtime::{rest::rest_if_due, tasks},
+};
 
 /// Removed data that takes time to drop.
 pub(super) enum Trash {
@@ -39,7 +39,7 @@ impl Bin {
         let bytes = Arc::new(AtomicUsize::new(0));
         let left = Arc::clone(&bytes);
         let empty = move || {
-            for (trash, bytes) in thrown {
+            while let Some((trash, bytes)) = blocking::receive(&thrown) {
                 // A flush brings the tables of all shards at once, which would occupy a core for long. Objects get no
                 // rest: all loops together may remove them as fast as this thread frees them.
                 let is_flush = matches!(trash, Trash::Tables(_));
@@ -49,19 +49,16 @@ impl Bin {
                     rest_if_due();
                 }
             }
+            Ok(())
         };
-        thread::Builder::new()
-            .name("drop".into())
-            .spawn(empty)
-            .expect("the system gives a thread at start-up");
+        tasks::thread("drop", empty).expect("the system gives a thread at start-up");
         Self { queue, bytes }
     }
 
     pub(super) fn throw(&self, trash: Trash) {
         let bytes = trash.bytes();
         self.bytes.fetch_add(bytes, Relaxed);
-        // The receiver lives as long as the sender.
-        let _ = self.queue.send((trash, bytes));
+        blocking::send(&self.queue, (trash, bytes));
     }
 
     /// Bytes that are not freed yet.

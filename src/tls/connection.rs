@@ -2,17 +2,14 @@
 
 use std::{
     io,
-    net::TcpStream as StdStream,
     pin::Pin,
     task::{Context, Poll},
 };
 
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Channel, Identity, Stream};
+use crate::env::net::{StdStream, TcpStream};
 
 /// A connection that belongs to the thread that reads it.
 #[derive(Debug)]

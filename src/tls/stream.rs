@@ -9,12 +9,10 @@ use std::{
 };
 
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::{channel::Channel, describe::refused};
+use crate::env::net::TcpStream;
 
 /// Bytes of one flight of the handshake, as long as the library takes them.
 const HANDSHAKE_LIMIT: usize = 64 << 10;

@@ -10,12 +10,10 @@ use std::{
 
 use rustls::{ClientConfig, ServerConfig};
 use tempfile::TempDir;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::env::net::{TcpListener, TcpStream};
 
 /// A folder with an authority and the certificate of a node, and the settings that name them.
 struct Files {

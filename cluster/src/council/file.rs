@@ -25,6 +25,7 @@ use crate::{
     codec,
     disk::{self, Allocate},
     fatal::Fatal,
+    host,
     topology::Topology,
 };
 
@@ -337,7 +338,7 @@ impl Segment {
                 return Err(io::Error::from(io::ErrorKind::StorageFull));
             }
             self.file.write_all_at(bytes, at)?;
-            self.file.sync_data()
+            host::sync_data(&self.file)
         };
         write().map_err(|error| Fatal::disk(&self.path, error))
     }

@@ -29,7 +29,7 @@ use super::{
     file::{Image, LogFile, Record, Stored},
     types::{Entry, LogId, Types, Vote},
 };
-use crate::fatal::Fatal;
+use crate::{fatal::Fatal, host};
 
 /// How many requests may wait for the writing thread; Raft itself keeps far fewer in flight.
 const WAITING_LIMIT: usize = 1024;
@@ -118,7 +118,7 @@ impl Log {
     }
 
     fn request(&self, records: Vec<Record>, then: Then) -> io::Result<()> {
-        self.requests.send(Request { records, then }).map_err(|_| ended())
+        if host::send(&self.requests, Request { records, then }) { Ok(()) } else { Err(ended()) }
     }
 }
 
@@ -129,7 +129,7 @@ fn ended() -> io::Error {
 /// The body of the writing thread: takes the requests that wait, writes them as one, and answers them.
 fn write_all(mut file: LogFile, waiting: &Receiver<Request>, crowded: &AtomicBool) {
     let mut unwritten = Vec::new();
-    while let Ok(first) = waiting.recv() {
+    while let Some(first) = host::receive(waiting) {
         let mut answers = Vec::new();
         let mut urgent = false;
         for request in std::iter::once(first).chain(waiting.try_iter()) {

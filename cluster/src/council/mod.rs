@@ -70,6 +70,7 @@ use crate::{
     disk::{self, Allocate},
     events::TellDirectives,
     fatal::Fatal,
+    host,
     ids::{Incarnation, NodeId, Version},
     topology::{NodeInfo, Settings, Topology},
 };
@@ -209,8 +210,8 @@ impl Council {
         let raft = Raft::new(node.raft_id(), config, links.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|fatal| Fatal::Raft(fatal.to_string()))?;
         let (tell, status) = watch::channel(Status::of(&raft.metrics().borrow_watched()));
-        let watcher = tokio::spawn(watch_raft(raft.clone(), log.clone(), tell));
-        let heart = tokio::spawn(send_heartbeats(raft.clone(), node, status.clone()));
+        let watcher = host::spawn(watch_raft(raft.clone(), log.clone(), tell));
+        let heart = host::spawn(send_heartbeats(raft.clone(), node, status.clone()));
         let under_way = Semaphore::new(PROPOSALS_LIMIT);
         let wall_ms = settings.wall_ms;
         let started_as = directory.incarnation();

@@ -1,7 +1,7 @@
 //! How openraft is instantiated: over changes of the topology, by 64-bit ids, on one async runtime.
 //!
 //! Nothing outside `council` names these types, so that the library's generics are compiled in this crate alone. All
-//! time inside the council is the [`Runtime`]'s; another runtime (a simulator's) is put in its place here.
+//! time inside the council is the [`Runtime`]'s.
 
 use std::fmt;
 
@@ -9,15 +9,13 @@ use openraft::{EntryPayload, alias};
 use serde::{Deserialize, Serialize};
 
 use super::machine::Machine;
+pub(super) use crate::host::Runtime;
 use crate::{
     change::{Change, Outcome, Refused},
     codec::{self, Since},
     ids::NodeId,
     topology::{Address, NodeInfo},
 };
-
-/// Timers and tasks.
-pub(super) type Runtime = openraft::TokioRuntime;
 
 openraft::declare_raft_types!(
     /// The council's Raft.

@@ -12,15 +12,20 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::net::{UdpSocket, lookup_host};
 
 use self::servers::Servers;
+use super::net::TcpStream;
 
 /// Addresses of this machine alone.
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// The addresses of a host, each with this port, best first. An error if there are none.
 pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    #[cfg(test)]
+    if super::sim::is_running() && host.parse::<IpAddr>().is_err() {
+        return super::sim::machine::look_up(host, port).await;
+    }
     let found: Vec<_> = if let Ok(address) = host.parse::<IpAddr>() {
         vec![SocketAddr::new(address, port)]
     } else if cfg!(target_feature = "crt-static") {

@@ -1,0 +1,81 @@
+//! What this crate takes from its process: tasks, blocking waits and disk syncs.
+//!
+//! Without the feature `simulation`, each function is the plain call. With it, a simulator that is installed on the
+//! current thread takes them over.
+
+#[cfg(feature = "simulation")]
+pub mod simulation;
+
+use std::{
+    fs::File,
+    io,
+    sync::mpsc::{Receiver, SyncSender},
+};
+
+use openraft::AsyncRuntime;
+use tokio::task::JoinHandle;
+
+#[cfg(feature = "simulation")]
+pub(crate) use self::simulation::Runtime;
+
+/// Timers and tasks of Raft.
+#[cfg(not(feature = "simulation"))]
+pub(crate) type Runtime = openraft::TokioRuntime;
+
+/// Starts a task on the current runtime.
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    Runtime::spawn(task)
+}
+
+/// Makes a file durable that has grown or is new. This needs free space on the disk.
+pub fn sync_all(file: &File) -> io::Result<()> {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        return simulator.sync(true);
+    }
+    file.sync_all()
+}
+
+/// Makes the data of a file durable.
+pub fn sync_data(file: &File) -> io::Result<()> {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        return simulator.sync(false);
+    }
+    file.sync_data()
+}
+
+/// Sends a message to a thread that waits in [`receive`]. Returns whether that thread is still there.
+pub(crate) fn send<T>(sender: &SyncSender<T>, message: T) -> bool {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        simulator.unpark();
+    }
+    sender.send(message).is_ok()
+}
+
+/// Blocks until a message arrives. Returns `None` when all senders are gone.
+pub(crate) fn receive<T>(receiver: &Receiver<T>) -> Option<T> {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        loop {
+            match receiver.try_recv() {
+                Err(std::sync::mpsc::TryRecvError::Empty) => simulator.park(),
+                received => return received.ok(),
+            }
+        }
+    }
+    receiver.recv().ok()
+}
+
+/// Whether the simulator has switched on the deliberate mistake with this name, to prove that its checks catch it.
+/// Always `false` outside the simulator, and a constant in a release build.
+#[inline(always)]
+pub fn mistake(name: &str) -> bool {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        return simulator.makes_mistake(name);
+    }
+    let _ = name;
+    false
+}

@@ -1,0 +1,126 @@
+//! A simulated machine: its address, its disk, its name look-ups, and how busy its locks are.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+
+use super::{World, clock::Oscillator, coroutine, process, with};
+
+/// The index of a machine.
+pub type MachineId = usize;
+
+/// The machine of the scenario's own tasks. It has no process, disk or clock.
+pub const CLIENT: MachineId = 250;
+
+/// How a disk behaves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Disk {
+    /// How long one sync takes.
+    pub sync_time: Duration,
+    /// Whether files that are new or have grown fail to sync.
+    pub is_full: bool,
+}
+
+/// How name look-ups behave. They never affect IP addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Names {
+    /// How long a look-up takes.
+    pub delay: Duration,
+    /// Whether it then fails.
+    pub fail: bool,
+    /// Whether an IPv6 address, on which nothing listens, comes before the IPv4 address.
+    pub ipv6_first: bool,
+}
+
+/// What a scenario can change about a machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Condition {
+    /// Its disk.
+    pub disk: Disk,
+    /// Its name look-ups.
+    pub names: Names,
+    /// The probability that an attempt to lock a shard without waiting fails, as if another thread held the lock.
+    pub busy_locks: f64,
+}
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    pub(super) condition: Condition,
+    pub(super) oscillator: Oscillator,
+    /// Whether it has lost power, and so neither sends nor receives.
+    pub(super) is_off: bool,
+}
+
+/// Adds a machine.
+pub fn add() -> MachineId {
+    with(|world| {
+        assert!(world.machines.len() < CLIENT, "too many machines");
+        let oscillator = Oscillator::new(&mut world.random);
+        world.machines.push(Machine { condition: Condition::default(), oscillator, is_off: false });
+        world.machines.len() - 1
+    })
+}
+
+/// Changes how a machine behaves.
+pub fn change(machine: MachineId, change: impl FnOnce(&mut Condition)) {
+    with(|world| change(&mut world.machines[machine].condition));
+}
+
+/// The host name of a machine.
+pub fn name(machine: MachineId) -> String {
+    format!("node{machine}")
+}
+
+/// The IP address of a machine.
+pub fn address(machine: MachineId) -> IpAddr {
+    Ipv4Addr::new(10, 0, 0, machine as u8 + 1).into()
+}
+
+impl World {
+    /// The machine that `from` reaches at an address.
+    pub(super) fn route(&self, from: MachineId, to: IpAddr) -> io::Result<MachineId> {
+        match to {
+            IpAddr::V4(to) if to.is_loopback() => Some(from),
+            _ => (0..self.machines.len()).find(|machine| address(*machine) == to),
+        }
+        .ok_or_else(|| io::ErrorKind::NetworkUnreachable.into())
+    }
+}
+
+/// The condition of the machine that runs the caller.
+fn current() -> Condition {
+    let machine = process::current_machine();
+    with(|world| world.machines.get(machine).map(|machine| machine.condition).unwrap_or_default())
+}
+
+pub(super) fn sync_disk(allocates: bool) -> io::Result<()> {
+    let disk = current().disk;
+    if !disk.sync_time.is_zero() {
+        coroutine::sleep(disk.sync_time);
+    }
+    if allocates && disk.is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+}
+
+/// Looks up a host name.
+pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let names = current().names;
+    if !names.delay.is_zero() {
+        tokio::time::sleep(names.delay).await;
+    }
+    let machine = with(|world| (0..world.machines.len()).find(|machine| name(*machine) == host));
+    let machine = machine.filter(|_| !names.fail);
+    let machine = machine.ok_or_else(|| io::Error::other("temporary failure in name resolution"))?;
+    let ipv6 = names.ipv6_first.then(|| Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, machine as u16 + 1).into());
+    Ok(ipv6.into_iter().chain([address(machine)]).map(|address| SocketAddr::new(address, port)).collect())
+}
+
+/// Whether an attempt to take a lock without waiting is to fail.
+pub fn is_lock_busy() -> bool {
+    if !super::is_running() {
+        return false;
+    }
+    let probability = current().busy_locks;
+    probability > 0.0 && super::random(fastrand::Rng::f64) < probability
+}

@@ -1,0 +1,124 @@
+//! A Redis client for simulated nodes.
+
+use std::{fmt, io, net::SocketAddr};
+
+use ringfort_protocol::{ReplyScanner, elements, encode_command};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::env::net::TcpStream;
+
+/// A reply in RESP2 or RESP3.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Value {
+    Nil,
+    Integer(i64),
+    /// A simple, bulk or verbatim string, or a double.
+    Text(String),
+    Error(String),
+    /// An array, a set, or a map with its keys and values in turn.
+    Array(Vec<Value>),
+    Push(Vec<Value>),
+}
+
+impl Value {
+    fn parse(reply: &[u8]) -> Self {
+        let head = reply.windows(2).position(|pair| pair == b"\r\n").expect("a whole reply");
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        let line = text(&reply[1..head]);
+        let parts = || elements(reply).expect("an aggregate").map(Self::parse).collect();
+        match reply[0] {
+            b'_' => Self::Nil,
+            b'$' | b'*' if line == "-1" => Self::Nil,
+            b':' => Self::Integer(line.parse().expect("an integer")),
+            b'-' => Self::Error(line),
+            b'$' | b'=' => Self::Text(text(&reply[head + 2..reply.len() - 2])),
+            b'*' | b'~' | b'%' => Self::Array(parts()),
+            b'>' => Self::Push(parts()),
+            _ => Self::Text(line),
+        }
+    }
+
+    /// Whether this is an error that begins with `code`, such as `UNKNOWN`.
+    pub(crate) fn is_error(&self, code: &str) -> bool {
+        matches!(self, Self::Error(text) if text.starts_with(code))
+    }
+
+    /// The string, if it is one.
+    pub(crate) fn text(&self) -> Option<&str> {
+        if let Self::Text(text) = self { Some(text) } else { None }
+    }
+}
+
+impl PartialEq<&str> for Value {
+    fn eq(&self, text: &&str) -> bool {
+        self.text() == Some(text)
+    }
+}
+
+impl PartialEq<i64> for Value {
+    fn eq(&self, number: &i64) -> bool {
+        *self == Self::Integer(*number)
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nil => write!(f, "nil"),
+            Self::Integer(number) => write!(f, "{number}"),
+            Self::Text(text) => write!(f, "\"{text:.200}\""),
+            Self::Error(text) => write!(f, "-{text}"),
+            Self::Array(parts) => write!(f, "{parts:?}"),
+            Self::Push(parts) => write!(f, ">{parts:?}"),
+        }
+    }
+}
+
+/// A connection to a node. It has no timeouts of its own.
+pub(crate) struct Client {
+    stream: TcpStream,
+    input: Vec<u8>,
+    scanner: ReplyScanner,
+}
+
+impl Client {
+    pub(super) async fn connect(address: SocketAddr) -> io::Result<Self> {
+        Ok(Self {
+            stream: TcpStream::connect(address).await?,
+            input: Vec::new(),
+            scanner: ReplyScanner::new(),
+        })
+    }
+
+    /// Sends a command without waiting for its reply.
+    pub(crate) async fn send(&mut self, command: &[&str]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        encode_command(&mut bytes, command.iter());
+        self.stream.write_all(&bytes).await
+    }
+
+    /// Waits for the next reply or push. Cancelling this loses nothing.
+    pub(crate) async fn receive(&mut self) -> io::Result<Value> {
+        loop {
+            if let Some(len) = self.scanner.scan(&self.input).expect("nodes send valid RESP") {
+                let value = Value::parse(&self.input[..len]);
+                self.input.drain(..len);
+                return Ok(value);
+            }
+            if self.stream.read_buf(&mut self.input).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    /// Sends a command and waits for its reply.
+    pub(crate) async fn try_call(&mut self, command: &[&str]) -> io::Result<Value> {
+        self.send(command).await?;
+        self.receive().await
+    }
+
+    /// Like [`Self::try_call`], for a connection that must not break.
+    pub(crate) async fn call(&mut self, command: &[&str]) -> Value {
+        self.try_call(command).await.unwrap_or_else(|error| panic!("{}: {error}", command[0]))
+    }
+}

@@ -1,0 +1,3 @@
+//! Scripted scenarios: one for each fault that was found, since the meaning of a seed changes with the code.
+
+mod clean;
