@@ -19,8 +19,6 @@ DENY = $(shell PATH="$$PATH:.venv/deny/bin" command -v cargo-deny)
 PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py groups.py importing.py listeners.py machine.py mappings.py network.py nodes.py writers.py) \
 	$(addprefix tests/frameworks/,celery_tasks.py programs.py rq_jobs.py)
 PROGRAMS = $(shell grep -rlI 'env python3' benches scripts) tests/redis_py/run
-# How often `make faults` lets nodes come and go; `make test` does it once.
-ROUNDS ?= 10
 
 help: ## Lists these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -55,11 +53,8 @@ lint: setup ## Checks format and lints of Rust and Python sources, types of the 
 	@# mypy takes one program at a time.
 	for program in $(PROGRAMS); do .venv/bin/mypy $(PYTHON) $$program; done
 
-faults: setup ## Writes steadily while nodes are killed, come back, join, drain and go
-	@$(CARGO) build --quiet
-	@for round in $$(seq $(ROUNDS)); do \
-		.venv/bin/python -m pytest --quiet --no-header -p no:cacheprovider tests/clients/test_steady.py; \
-	done
+faults: setup build ## Injects random faults into three real nodes, then five, for MINUTES in all (needs root)
+	@for nodes in 3 5; do .venv/bin/python scripts/faults --nodes $$nodes --minutes $$(( ($(MINUTES) + 1) / 2 )); done
 
 upgrade: setup ## Replaces nodes of the release before this one under load, and back; RINGFORT_RELEASED names its binary
 	@$(CARGO) build --quiet

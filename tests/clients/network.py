@@ -15,7 +15,7 @@ import struct
 import subprocess
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from nodes import Place
 
@@ -23,6 +23,9 @@ CLONE_NEWNET = 0x40000000
 # From linux/if_tun.h: makes a tap device, whose frames carry no extra header.
 TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x2, 0x1000
 FRAME = 65_536
+# The numbers of these protocols in IPv4, the type of a frame with such a packet, and where the frame has both.
+TCP, UDP, IPV4 = 6, 17, b"\x08\x00"
+TYPE_AT, PROTOCOL_AT = slice(12, 14), 23
 
 # Frames that are under way, oldest first: when each arrives, the number of its sender, and its bytes.
 Frames = collections.deque[tuple[float, int, bytes]]
@@ -61,6 +64,8 @@ class Network:
         self.cut_off: set[int] = set()
         self.apart: set[int] = set()
         self.found: dict[bytes, int] = {}
+        # How many faults drop a protocol from one node to another, by sender, receiver and protocol.
+        self.drops: collections.Counter[tuple[int, int, int]] = collections.Counter()
         self.ending = threading.Event()
 
     @staticmethod
@@ -82,6 +87,16 @@ class Network:
     def heal(self, number: int) -> None:
         self.cut_off.discard(number)
         self.apart.discard(number)
+
+    @contextlib.contextmanager
+    def dropping(self, links: Iterable[tuple[int, int]], protocols: list[int]) -> Iterator[None]:
+        """Drops packets of these protocols on these links, each given as sender and receiver."""
+        drops = [(sender, receiver, protocol) for sender, receiver in links for protocol in protocols]
+        self.drops.update(drops)
+        try:
+            yield
+        finally:
+            self.drops.subtract(drops)
 
     def joins(self, one: int, other: int) -> bool:
         """Whether frames get from one tap to another. The last one is the clients'."""
@@ -137,8 +152,9 @@ class Network:
         receiver, sender = frame[:6], frame[6:12]
         self.found[sender] = source
         receivers: Iterable[int] = [self.found[receiver]] if receiver in self.found else range(len(self.taps))
+        protocol = frame[PROTOCOL_AT] if frame[TYPE_AT] == IPV4 else 0
         for number in receivers:
-            if self.joins(source, number):
+            if self.joins(source, number) and not self.drops[source, number, protocol]:
                 # What a tap does not take is lost, as on any network whose buffers are full.
                 with contextlib.suppress(BlockingIOError):
                     os.write(self.taps[number], frame)
