@@ -13,6 +13,7 @@ use crate::{
     capacity::{Capacity, DefaultLimit, MemoryLimit},
     codec,
     events::{Events, Kind},
+    generation::{Generation, Recoveries},
     ids::{ClusterId, Epoch, Member, NodeId, Offset, SLOTS, ShardId, Version},
     topology::{
         Directives, EPOCHS_REMEMBERED, NextRule, Node, NodeInfo, NodeState, Settings, Shard, SlotRule,
@@ -97,6 +98,13 @@ pub enum Change {
         /// the new limit of one node beside the old limits of the others.
         default_limit: Option<MemoryLimit>,
     },
+    /// An operator has declared all nodes but one gone for good. They are dead and fenced from now on.
+    Recover {
+        /// The node that goes on.
+        survivor: NodeId,
+        /// The generation that it starts.
+        generation: Generation,
+    },
 }
 
 impl Change {
@@ -107,6 +115,12 @@ impl Change {
             Self::Note { kind: Kind::Memory, .. } | Self::Announce { .. } => codec::CAPACITY,
             Self::Note { .. } | Self::EditDirectives(_) => 3,
             Self::Raise(format) => *format,
+            Self::Recover { .. } => codec::CAPACITY,
+            Self::Shards(steps)
+                if steps.iter().any(|change| matches!(change.step, Step::PromoteCopy { .. })) =>
+            {
+                codec::CAPACITY
+            }
             Self::Found { .. }
             | Self::Admit(_)
             | Self::End { .. }
@@ -207,6 +221,18 @@ pub enum Step {
     /// The primary says that it cannot serve, because it lacks the log with which its epoch began. The council looks
     /// for another primary, as if this one had died.
     Resign(Member),
+    /// Like [`Step::Promote`], for a copy that is not in sync or lags behind the start of the current epoch. The shard keeps
+    /// the part of its history that the copy has. Needs [`Topology::uses_capacity`].
+    PromoteCopy {
+        /// The next primary.
+        to: Member,
+        /// The epoch whose log the copy has.
+        epoch: Epoch,
+        /// Where the new epoch begins: the end of that log.
+        at: Offset,
+        /// The members of the in-sync set that sealed too, and stay in it.
+        in_sync: Vec<Member>,
+    },
 }
 
 /// Why a request was not applied. Nothing has changed.
@@ -238,6 +264,12 @@ pub enum Refused {
     /// There is a next slot rule already.
     #[error("another slot rule is being checked; try again")]
     RuleUnderWay,
+    /// No node would be left to take the shards of draining nodes.
+    #[error(
+        "no other node could take over the shards: let one join first, by ringfort server --join, or end a drain by \
+         ringfort cluster drain --undo"
+    )]
+    NoHeir,
 }
 
 /// What came of a request.
@@ -262,6 +294,7 @@ impl Topology {
             slot_rule: SlotRule::default(),
             events: Events::default(),
             default_limit: DefaultLimit::default(),
+            recoveries: Recoveries::default(),
             format: codec::FORMAT,
         }
     }
@@ -303,6 +336,9 @@ impl Topology {
                 self.end(*member, version);
             }
             Change::Drain { node, draining } => {
+                if *draining {
+                    self.check_drain(node)?;
+                }
                 self.nodes.get_mut(node).ok_or(Refused::Unknown)?.draining = *draining;
             }
             Change::Remove(node) => self.remove(node, version)?,
@@ -360,6 +396,7 @@ impl Topology {
                     self.default_limit = DefaultLimit { limit, since: version };
                 }
             }
+            Change::Recover { survivor, generation } => self.recover(survivor, *generation, version),
             // Whoever applies changes in the order of the log adds events, for this and for the others, and goes by the
             // format of each.
             Change::Note { .. } | Change::Raise(_) => {}
@@ -382,11 +419,14 @@ impl Topology {
         }
         let node = Node { info: info.clone(), state: NodeState::Alive, draining, leaving: false, capacity };
         self.nodes.insert(info.id, node);
+        // Only a node that has joined the current generation can ask for admission.
+        self.recoveries.fenced.retain(|(fenced, _)| *fenced != info.id);
+        self.cancel_drains_without_heir();
         Ok(())
     }
 
     /// Marks an incarnation dead and takes its shards from it. Its node stays among the holders of copies.
-    fn end(&mut self, member: Member, version: Version) {
+    pub(crate) fn end(&mut self, member: Member, version: Version) {
         if let Some(node) = self.nodes.get_mut(&member.node) {
             node.state = NodeState::Dead;
         }
@@ -405,6 +445,7 @@ impl Topology {
         if node.state == NodeState::Alive && self.shards.iter().any(|shard| shard.is_held_by(id)) {
             return Err(Refused::HoldsShards);
         }
+        self.check_removal(id)?;
         self.nodes.remove(id);
         for shard in self.shards.iter_mut().filter(|shard| shard.replicas.contains(id)) {
             shard.replicas.retain(|replica| replica != id);
@@ -466,6 +507,14 @@ impl Topology {
                     // made anew.
                     shard.began.clear();
                 }
+                shard.in_sync.retain(|member| in_sync.contains(member));
+                shard.begin_epoch(*to, *at);
+            }
+            Step::PromoteCopy { to, epoch, at, in_sync } => {
+                fit(shard.primary.is_none() && self.is_alive(*to) && shard.replicas.contains(&to.node))?;
+                fit(in_sync.iter().all(|member| shard.is_in_sync(*member)))?;
+                fit(in_sync.is_empty() || shard.contains(*epoch, *at) && *at >= shard.began_at())?;
+                shard.rewind_to(*epoch, *at);
                 shard.in_sync.retain(|member| in_sync.contains(member));
                 shard.begin_epoch(*to, *at);
             }

@@ -12,7 +12,7 @@
 //! | 1 | the release at commit 1179cf6 |
 //! | 2 | [settings of the whole cluster](crate::topology::Topology::directives), and the slot rule |
 //! | 3 | the release at commit 19bdc3d: [events](crate::events), and the time of each entry of the log |
-//! | 4 | [memory limits](crate::capacity) of the nodes, and events about memory |
+//! | 4 | [memory limits](crate::capacity) of the nodes, events about memory, and [generations](crate::generation) |
 
 use std::cell::Cell;
 

@@ -18,11 +18,15 @@ use serde::{Deserialize, Serialize};
 use crate::{
     disk::{self, Mirrored},
     fatal::Fatal,
+    generation::{self, Generation},
     ids::{ClusterId, Incarnation, NodeId},
 };
 
 /// The identity's file has two copies of this many bytes.
 const ROOM: u64 = 4096;
+
+/// This file exists while the node founds a cluster.
+const FOUNDING: &str = "founding";
 
 /// An open data directory. Keep it for as long as the process speaks as this node.
 pub struct Directory {
@@ -131,6 +135,26 @@ impl Directory {
                 identity.secret = secret;
             }),
         }
+    }
+
+    /// Notes the generation of the cluster that the node is about to enter.
+    pub fn set_generation(&self, generation: Generation) -> Result<(), Fatal> {
+        generation::store(&self.path, generation)
+    }
+
+    /// Whether the node has begun to found a cluster and has not finished.
+    pub fn is_founding(&self) -> bool {
+        self.path.join(FOUNDING).exists()
+    }
+
+    /// Notes that the node begins or has finished founding a cluster, so that it can resume after a crash.
+    pub fn set_founding(&self, is_founding: bool) -> Result<(), Fatal> {
+        if is_founding == self.is_founding() {
+            return Ok(());
+        }
+        let path = self.path.join(FOUNDING);
+        let changed = if is_founding { File::create(&path).map(drop) } else { std::fs::remove_file(&path) };
+        changed.and_then(|()| disk::sync_directory(&self.path)).map_err(|error| Fatal::disk(&path, error))
     }
 
     /// Notes that the cluster has removed this node: a later [`Directory::open`] fails with [`Fatal::Removed`].

@@ -183,7 +183,17 @@ pub(crate) fn events_of(
     match change {
         Change::Found { first, .. } => about(Kind::Founded, first.id, "has founded the cluster"),
         Change::Admit(info) => {
-            admission(before, info).map_or_else(Vec::new, |(kind, text)| about(kind, info.id, &text))
+            let mut events =
+                admission(before, info).map_or_else(Vec::new, |(kind, text)| about(kind, info.id, &text));
+            let was_draining = |id: &NodeId| before.nodes.get(id).is_some_and(|node| node.draining);
+            for (id, _) in after.nodes.iter().filter(|(id, node)| was_draining(id) && !node.draining) {
+                events.extend(about(
+                    Kind::Draining,
+                    *id,
+                    "is not being drained any more: no other node holds data",
+                ));
+            }
+            events
         }
         Change::End { member, by: Verdict::Itself } => {
             about(Kind::Stopped, member.node, &format!("has stopped{}", orphans(before, *member)))
@@ -205,6 +215,11 @@ pub(crate) fn events_of(
             let text = if *draining { "is being drained" } else { "is not being drained any more" };
             about(Kind::Draining, *node, text)
         }
+        Change::Recover { survivor, .. } => about(
+            Kind::Note,
+            *survivor,
+            "was recovered by an operator: all other nodes are declared dead and fenced",
+        ),
         Change::Remove(node) => about(Kind::Removed, *node, "was removed from the cluster"),
         Change::Shards(steps) => {
             let mut events = failovers(before, after, steps, wall_ms);
@@ -309,7 +324,9 @@ fn failovers(before: &Topology, after: &Topology, steps: &[ShardChange], wall_ms
     // By the node that was lost, and whether complete copies were left: how many shards went to which node.
     let mut moves = BTreeMap::<(Option<NodeId>, bool), BTreeMap<NodeId, usize>>::new();
     for ShardChange { shard, step, .. } in steps {
-        let Step::Promote { to, in_sync, .. } = step else { continue };
+        let (Step::Promote { to, in_sync, .. } | Step::PromoteCopy { to, in_sync, .. }) = step else {
+            continue;
+        };
         let (old, new) = (before.shard(*shard), after.shard(*shard));
         if new.changed == after.version && new.primary == Some(*to) {
             // Whoever loses a shard becomes the last of those that are to hold copies, and is not in sync.

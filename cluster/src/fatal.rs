@@ -64,6 +64,16 @@ pub enum Fatal {
         /// The cluster that it belonged to.
         cluster: ClusterId,
     },
+    /// `cluster recover` has left the node behind.
+    #[error(
+        "this node is fenced: `ringfort cluster recover` was run on another node, and the cluster goes on without this \
+         one; stop it, empty {} and start it with --join and the address of a node of the recovered cluster",
+        .path.display()
+    )]
+    Fenced {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The directory belongs to a node of another cluster.
     #[error(
         "{} belongs to cluster {stored}, not to {wanted}; use another directory, or the addresses of that cluster",

@@ -11,6 +11,7 @@
 //! - [`lease`]: which nodes may serve, and which are surely dead.
 //! - [`council`]: how the nodes agree on a change, by Raft.
 //! - [`directory`]: a node's identity, on disk; [`refusals`]: the incarnations that it has helped to declare dead.
+//! - [`generation`]: how a recovered cluster fences the nodes that it has left behind.
 //! - [`codec`]: how records become bytes; `disk`: how they lie on disk; [`fatal`]: what stops a node.
 
 #![forbid(unsafe_code)]
@@ -22,10 +23,14 @@ pub mod codec;
 pub mod council;
 pub mod directory;
 mod disk;
+mod draining;
 pub mod events;
 pub mod fatal;
+pub mod generation;
+mod history;
 pub mod host;
 pub mod ids;
+mod invariants;
 pub mod lease;
 pub mod placement;
 pub mod planner;
@@ -40,6 +45,7 @@ pub use council::{Configuration, Council, CouncilSettings, ProposeError, Transpo
 pub use directory::{Directory, Secret};
 pub use events::{Event, Events};
 pub use fatal::Fatal;
+pub use generation::Generation;
 pub use ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version};
 pub use placement::{Placement, place};
 pub use planner::{Limits, Progress, next_steps, progress};

@@ -12,6 +12,7 @@ use crate::{
     capacity::{Capacity, DefaultLimit},
     codec::{self, Since},
     events::Events,
+    generation::Recoveries,
     ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version},
 };
 
@@ -43,6 +44,9 @@ pub struct Topology {
     /// The memory limit of every node that has none of its own.
     #[serde(with = "Since::<{ codec::CAPACITY }>")]
     pub default_limit: DefaultLimit,
+    /// The generation of the cluster, and the nodes that recoveries have left behind.
+    #[serde(with = "Since::<{ codec::CAPACITY }>")]
+    pub recoveries: Recoveries,
     /// The newest [format](crate::codec) that the cluster uses: every node reads it. A topology is written in this format,
     /// which is how it is kept.
     #[serde(skip, default = "codec::in_use")]

@@ -64,8 +64,14 @@ fn is_confirmed(node: &Node, topology: &Topology, position @ (id, epoch, offset)
     serves && !is_lost(topology, position) && replicas.all(has_it)
 }
 
-/// Whether a write lies beyond the point where the next epoch of its shard began.
+/// Whether a write is not known to be part of its shard's history: it is lost, or its epoch is forgotten. A write of an
+/// epoch that the topology does not have yet is not lost.
 pub(crate) fn is_lost(topology: &Topology, (id, epoch, offset): WritePosition) -> bool {
-    let next = topology.shard(id).began.iter().find(|began| began.0 > epoch);
-    next.is_some_and(|next| offset > next.1)
+    let shard = topology.shards.get(usize::from(id.0));
+    shard.is_some_and(|shard| epoch <= shard.epoch && !shard.contains(epoch, offset))
+}
+
+/// A position for a write to a shard whose outcome is unknown. No history has its epoch, so it counts as lost.
+pub(crate) fn in_doubt(shard: ShardId) -> WritePosition {
+    (shard, Epoch(0), Offset(u64::MAX))
 }

@@ -74,12 +74,6 @@ impl Admin {
     }
 }
 
-/// Whether another node lives that may hold data and is to stay.
-fn has_heir(topology: &Topology, node: NodeId) -> bool {
-    let stays = |node: &Node| node.state == NodeState::Alive && !node.draining && !node.leaving;
-    topology.nodes.values().any(|other| other.info.id != node && stays(other) && other.info.weight > 0)
-}
-
 impl Control {
     /// Carries out a request. Returns a text to show, or an error.
     pub(super) async fn administer(self: &Arc<Self>, what: Admin) -> Result<String, String> {
@@ -92,7 +86,8 @@ impl Control {
             }
             Admin::Drain { node, draining } => {
                 for node in find(&self.node.topology.load_full(), &node, NodeState::Alive)? {
-                    if draining && !has_heir(&self.council.topology().load(), node) {
+                    // The state machine checks this too, except during an upgrade.
+                    if draining && !self.council.topology().load().has_heir(&node) {
                         return Err(NO_HEIR.into());
                     }
                     self.ask(Change::Drain { node, draining }).await?;
@@ -169,25 +164,5 @@ fn find(topology: &Topology, text: &str, preferred: NodeState) -> Result<Vec<Nod
         many => Err(format!(
             "{many} nodes at {text} count as alive: wait until the one that was replaced is declared dead, or give its id"
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::testing::{info, topology};
-
-    #[test]
-    fn the_last_node_that_holds_data_has_no_heir() {
-        let mut topology = topology();
-        let (first, second) = (info(1).id, info(2).id);
-        assert!(!has_heir(&topology, first));
-        let witness = ringfort_cluster::NodeInfo { weight: 0, ..info(3) };
-        topology.apply(&Change::Admit(witness)).unwrap();
-        assert!(!has_heir(&topology, first));
-        topology.apply(&Change::Admit(info(2))).unwrap();
-        assert!(has_heir(&topology, first) && has_heir(&topology, second));
-        topology.apply(&Change::Drain { node: second, draining: true }).unwrap();
-        assert!(!has_heir(&topology, first), "what is drained takes nothing");
     }
 }

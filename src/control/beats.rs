@@ -16,7 +16,7 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, ClusterId, Member, NodeId, Topology, Version,
+    Change, ClusterId, Generation, Member, NodeId, Topology, Version,
     lease::{
         agent::{Agent, To},
         clocks::{Clocks, less_slew},
@@ -72,6 +72,8 @@ pub enum Out {
     Elect,
     /// This incarnation is over, or gets no lease: draw a new one, and report it in [`In::reborn`].
     Draw,
+    /// Another node has reported this generation of the cluster.
+    Generation(Generation),
 }
 
 /// The way to the beat thread.
@@ -235,6 +237,9 @@ pub fn run(
         };
         outbox.persist.iter().for_each(|member| hand_on(Out::Persist(*member)));
         outbox.ends().for_each(|end| hand_on(Out::End(end)));
+        if let Some(generation) = outbox.later_generation {
+            hand_on(Out::Generation(generation));
+        }
         if outbox.elect {
             hand_on(Out::Elect);
         }

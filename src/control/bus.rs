@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use ringfort_cluster::{codec, council::Council};
+use ringfort_cluster::{NodeId, codec, council::Council};
 use tokio::sync::mpsc;
 
 use super::{
@@ -84,10 +84,14 @@ impl Served {
             Purpose::Council | Purpose::Replication | Purpose::Outlet => true,
         };
         let greeted = tokio::time::timeout(GREETING_LIMIT, self.bus.accept(socket, takes)).await;
-        let (_, purpose, connection) = greeted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let (caller, purpose, connection) =
+            greeted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        if purpose != Purpose::Council && !self.council.trusts(&caller) {
+            return Err(io::Error::other("the caller may belong to another generation of the cluster"));
+        }
         // The receivers live as long as the node.
         match purpose {
-            Purpose::Council => self.answer(connection).await,
+            Purpose::Council => self.answer(caller, connection).await,
             // It was not taken in.
             Purpose::Founding => {}
             Purpose::Requests => {
@@ -101,10 +105,11 @@ impl Served {
     }
 
     /// Answers the requests of another control thread, until that closes the connection.
-    async fn answer(&self, mut stream: Connection) {
+    async fn answer(&self, caller: NodeId, mut stream: Connection) {
         while let Ok(body) = transport::receive(&mut stream).await {
             let told = match codec::decode(&body) {
                 Ok(Ask::Council(request)) => Told::Council(self.council.answer(request).await),
+                Ok(ask) if !matches!(ask, Ask::HasPassword) && !self.council.trusts(&caller) => return,
                 Ok(Ask::Seal(shards)) => Told::Sealed(match self.node.get() {
                     Some(node) => roles::seal(node, &shards),
                     None => shards.into_iter().map(|(shard, _)| (shard, None)).collect(),

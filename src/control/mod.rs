@@ -15,6 +15,7 @@ pub mod configure;
 pub mod events;
 pub mod loss;
 pub mod majority;
+mod promotion;
 pub mod reachability;
 mod recover;
 pub mod report;
@@ -196,6 +197,8 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
     tasks::control("oom errors", Arc::clone(&control).watch_oom_errors());
+    tasks::control("fencing", Arc::clone(&control).enforce_fence());
+    tasks::control("generation", Arc::clone(&control).announce_generation());
     tasks::control("majority", Arc::clone(&control).watch_majority());
     tasks::control("reachability", Arc::clone(&control).watch_reachability());
     control
@@ -313,6 +316,7 @@ impl Control {
             match out {
                 Out::Persist(member) => this.persist(member),
                 Out::End(end) => tasks::control("end", this.end(end)),
+                Out::Generation(generation) => self.council.observe_generation(generation),
                 Out::Elect => {
                     if let Err(error) = self.council.elect().await {
                         tracing::debug!(%error, "no election could be called");
@@ -401,8 +405,7 @@ impl Control {
         let topology = self.council.topology().load_full();
         let others = topology.nodes.values().filter(|node| node.info.id != self.node.id);
         let addresses: Vec<_> = others.map(|node| node.info.address.clone()).collect();
-        let cluster = self.directory.cluster();
-        match ringfort_cluster::council::join(&self.calls, &addresses, cluster, info).await {
+        match self.council.rejoin(&addresses, info).await {
             Ok(_) => true,
             Err(error @ JoinError::AddressTaken(_)) => stop_refused(&error),
             Err(error) => {

@@ -1,15 +1,16 @@
 //! `ringfort cluster recover`: a node goes on alone when the others are gone for good.
 //!
 //! Only a person can know that they are. The node checks what it can: it refuses to go on alone while most of the
-//! council answer it, and while anything listens where another node was.
+//! council answer it, and while anything listens where another node was. If the other nodes come back nevertheless, they
+//! are [fenced](ringfort_cluster::generation).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use ringfort_cluster::NodeInfo;
 
 use super::{Control, loss};
-use crate::env::names;
+use crate::{env::names, runtime::ticks};
 
 /// How long a council of one may take to give itself a lease.
 const LEASE_LIMIT: Duration = Duration::from_secs(5);
@@ -19,7 +20,33 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// How long another node may take to accept a connection, if it is there.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
+/// Time between two attempts to contact the nodes that a recovery has left behind.
+const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
+
+/// How often a fenced node repeats why it does not serve.
+const EXPLAIN_AGAIN: Duration = Duration::from_secs(30);
+
 impl Control {
+    /// Stops serving once this node is fenced. The process keeps running, so that clients get an explanation and the node
+    /// can fence its former peers.
+    pub(super) async fn enforce_fence(self: Arc<Self>) {
+        let why = self.council.fenced().await;
+        self.node.lease.fence();
+        self.node.majority.note(self.node.majority.lost_since().or(Some(self.node.clock.boot())));
+        loop {
+            tracing::error!("{why}");
+            tokio::time::sleep(EXPLAIN_AGAIN).await;
+        }
+    }
+
+    /// Contacts the nodes of earlier generations, which may have no reason to contact this one.
+    pub(super) async fn announce_generation(self: Arc<Self>) {
+        loop {
+            ticks::tick(ANNOUNCE_AGAIN).await;
+            self.council.announce_generation().await;
+        }
+    }
+
     /// Reports as JSON how much data a recovery on this node would lose.
     pub(super) async fn loss(&self) -> Result<String, String> {
         self.check_majority_lost()?;
@@ -35,6 +62,9 @@ impl Control {
 
     /// Makes this node the whole council. It keeps all that it has, and others can join it.
     pub(super) async fn recover(&self) -> Result<String, String> {
+        if self.council.is_fenced() {
+            return Err(self.council.fenced().await.to_string());
+        }
         self.check_majority_lost()?;
         let topology = self.council.topology().load_full();
         // This node may have taken the address of a dead one.
@@ -54,6 +84,11 @@ impl Control {
         }
         self.council.recover().await.map_err(|error| error.to_string())?;
         tracing::warn!("this node goes on alone: an operator has declared the others gone for good");
+        if topology.is_upgrading() {
+            tracing::warn!(
+                "the other nodes cannot be fenced during an upgrade: do not start them with their data directories"
+            );
+        }
         let has_lease = async {
             while self.node.majority.lost_since().is_some() {
                 tokio::time::sleep(LOOK_AGAIN).await;

@@ -165,12 +165,28 @@ pub struct Lease {
     until: AtomicU64,
     /// Whether the node has given up the lease for good.
     retired: AtomicBool,
+    /// Whether a recovery has left the node behind.
+    fenced: AtomicBool,
 }
 
 impl Lease {
     /// Sets the instant, by [`Clock::boot`], until which the lease holds.
     pub fn set(&self, until: u64) {
-        self.until.store(until, Ordering::Release);
+        self.until.store(until, Ordering::SeqCst);
+        if self.is_fenced() {
+            self.until.store(0, Ordering::SeqCst);
+        }
+    }
+
+    /// Ends the lease for good, because the cluster was recovered without this node.
+    pub fn fence(&self) {
+        self.fenced.store(true, Ordering::SeqCst);
+        self.set(0);
+    }
+
+    /// Whether the cluster was recovered without this node. It then serves no reads from its replicas either.
+    pub fn is_fenced(&self) -> bool {
+        self.fenced.load(Ordering::SeqCst)
     }
 
     /// Gives up the lease for good: the node is about to report that it has stopped serving.

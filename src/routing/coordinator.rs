@@ -21,6 +21,7 @@ use crate::{
             request::{Call, Condition, request},
             shard::{COMMIT, FORGET, KNOWN, PREPARE, RELEASE, SETTLE, Terms, ask},
         },
+        wait::in_doubt,
     },
     store::transactions::{Coordinator, TransactionId},
 };
@@ -299,6 +300,9 @@ impl<'a> Carried<'a> {
             }
             if matches!(verdict(*shard, &answer), Verdict::No) {
                 tracing::error!(%shard, "a shard has lost its part of a transaction that others have applied");
+            }
+            if !has_replies && answer.reply != format!("+{APPLIED}\r\n").as_bytes() {
+                written.push(in_doubt(*shard));
             }
             written.extend(answer.written);
             replies.insert(*shard, has_replies.then_some(answer.reply));

@@ -522,7 +522,7 @@ pub(super) fn is_held(node: &Node, shards: &[MutexGuard<'_, Shard>], keys: &[Key
 fn serves(node: &Node, now: Now, shard: &Shard, request: &Request<'_>) -> bool {
     match shard.core.role {
         Role::Primary => node.lease.holds(now.boot),
-        Role::Replica => request.replica,
+        Role::Replica => request.replica && !node.lease.is_fenced(),
         Role::Absent | Role::Sealed => false,
         Role::Lent => {
             node.snapshots.loads.want(shard.core.id);

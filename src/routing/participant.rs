@@ -112,6 +112,10 @@ impl Router {
                 Executed::Done(written)
             }
             Answered::OnceReplicated => {
+                if matches!(ask, Ask::Commit) && written.is_empty() {
+                    // The part was applied earlier, and WAIT needs a position that covers it.
+                    written.push(position);
+                }
                 let until = Until::InSync(Answer { reply, written, walked: None });
                 let goals = Goals { until, shards: smallvec![position] };
                 self.set_state(pending, State::Unreplicated(goals.into()));

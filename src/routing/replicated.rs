@@ -2,12 +2,11 @@
 //!
 //! A connection knows how far its writes reached in the log of each shard. Who serves a shard counts the replicas that have
 //! acknowledged as much, each time acknowledgements come in; the answer is the least number over all shards. A write of an
-//! older epoch counts only if it lies before the point where the next one began: else it is lost, and no replica will
-//! ever have it, so nobody waits for it.
+//! older epoch counts only if the shard's history is known to contain it. Otherwise the answer is 0 at once.
 
 use std::sync::Arc;
 
-use ringfort_cluster::{Epoch, Offset, ShardId};
+use ringfort_cluster::{Epoch, Member, Offset, ShardId, Topology};
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{
@@ -72,8 +71,11 @@ impl WaitFor {
 }
 
 impl Router {
-    /// Waits until replicas have what was written so far.
-    pub fn wait(&mut self, asker: Asker, what: WaitFor, written: &[WritePosition]) {
+    /// Waits until replicas have what was written so far. `None` means that a write is lost or in doubt.
+    pub fn wait(&mut self, asker: Asker, what: WaitFor, written: Option<&[WritePosition]>) {
+        let Some(written) = written else {
+            return self.complete(asker, count_reply(0), LogPositions::new());
+        };
         if written.is_empty() {
             let count = self.topology.shards.iter().map(|shard| shard.in_sync.len().saturating_sub(1)).min();
             return self.complete(asker, count_reply(count.unwrap_or(0) as u64), LogPositions::new());
@@ -142,11 +144,9 @@ impl Router {
             Until::Count(replicas) => *replicas,
             Until::InSync(_) => return self.check_in_sync(id),
         };
-        let counts: Vec<Option<u64>> = goals.shards.iter().map(|goal| self.acknowledged(*goal)).collect();
-        let is_lost = counts.contains(&None);
-        let count = counts.into_iter().flatten().min().filter(|_| !is_lost).unwrap_or(0);
-        if is_lost || count >= replicas || self.node.lease.is_retired() {
-            self.finish(id, count_reply(count).into());
+        let count = self.acknowledged(&goals.shards);
+        if count.is_none_or(|count| count >= replicas) || self.node.lease.is_retired() {
+            self.finish(id, count_reply(count.unwrap_or(0)).into());
         }
     }
 
@@ -193,25 +193,52 @@ impl Router {
             // Whoever asked has asked the others, too, and needs no reply.
             return self.finish(id, Answer::default());
         }
-        let count = goals.shards.iter().map(|goal| self.acknowledged(*goal).unwrap_or(0)).min().unwrap_or(0);
+        let count = self.acknowledged(&goals.shards).unwrap_or(0);
         self.finish(id, count_reply(count).into());
     }
 
-    /// How many replicas have a shard's log up to a write; `None` if the write is lost.
-    fn acknowledged(&self, position @ (id, epoch, offset): WritePosition) -> Option<u64> {
-        if is_lost(&self.topology, position) {
+    /// How many failures all of these writes survive; `None` if one of them is lost.
+    fn acknowledged(&self, writes: &LogPositions) -> Option<u64> {
+        if writes.iter().any(|write| is_lost(&self.topology, *write)) {
             return None;
         }
-        let has_ended = self.topology.shard(id).began.iter().any(|began| began.0 > epoch);
+        // Without a lease, another node may have been promoted that lacks the writes.
+        if !self.node.lease.confirms(self.node.clock.boot()) {
+            return Some(0);
+        }
+        let kept = replicas_kept(&self.topology);
+        Some(writes.iter().map(|write| self.replicas_with(*write, kept)).min().unwrap_or(0) as u64)
+    }
+
+    /// How many replicas have a write, of the `kept` ones that the shard has when its moves are complete.
+    fn replicas_with(&self, (id, epoch, offset): WritePosition, kept: usize) -> usize {
+        let agreed = self.topology.shard(id);
         let shard = self.node.store.lock(id);
         let core = &shard.core;
         // The shard may have its new role before this loop has the topology that says so.
-        let is_known = core.epoch == epoch || has_ended;
-        if !is_known || !matches!(core.role, Role::Primary | Role::Sealed) {
-            return Some(0);
+        if core.epoch != agreed.epoch
+            || epoch > core.epoch
+            || !matches!(core.role, Role::Primary | Role::Sealed)
+        {
+            return 0;
         }
-        Some(core.acked.iter().filter(|acked| acked.1 >= offset).count() as u64)
+        let has_it = |member: &Member| core.acked.iter().any(|acked| acked.0 == *member && acked.1 >= offset);
+        // A move drops a surplus replica at any time unless it is in sync.
+        let may_stay = |member: &Member| agreed.replicas.len() <= kept || agreed.is_in_sync(*member);
+        let holders = agreed.replicas.iter().filter_map(|node| self.topology.alive(node));
+        let with = holders.filter(|member| may_stay(member) && has_it(member)).count();
+        // A move may keep any of the in-sync replicas. Those that join later have the write by then.
+        let without = core.in_sync.members().filter(|member| !has_it(member)).count();
+        with.min(kept.saturating_sub(without))
     }
+}
+
+/// How many replicas placement keeps of each shard.
+fn replicas_kept(topology: &Topology) -> usize {
+    let wanted = usize::from(topology.settings.replicas);
+    let nodes = topology.nodes.values().filter(|node| node.accepts_shards()).take(wanted + 1).count();
+    // If no node accepts shards, nothing moves.
+    nodes.checked_sub(1).unwrap_or(wanted)
 }
 
 /// Reads the arguments of a request to wait: for how many replicas, and of which positions.

@@ -285,7 +285,10 @@ impl Router {
             Some(ending) => return Some(pending.ended(ending).into()),
         }
         let pending = self.pending.get(id)?;
-        let refusal = if self.is_cut_off() {
+        let refusal = if self.node.lease.is_fenced() {
+            "CLUSTERDOWN This node is fenced: the cluster was recovered without it. It must join again with an empty data \
+             directory"
+        } else if self.is_cut_off() {
             "CLUSTERDOWN This node hears from no majority of the cluster's council, so it may not serve"
         } else if self.is_busy(id) {
             return Some(BUSY.into());

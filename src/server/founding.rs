@@ -1,22 +1,40 @@
 //! How new nodes that were given each other's addresses become one cluster, so that all of them can be started in the same
 //! way and at the same time.
 //!
-//! A node is new while it belongs to no cluster, and only then it accepts connections for [`Purpose::Founding`]. If all
-//! addresses that a new node was given are those of new nodes, its own included, the node with the lowest id founds the
-//! cluster, and the others join it. While one of them does not answer, nobody does: it may know the cluster that the
-//! others have lost.
+//! A node is new while it belongs to no cluster, and only then it accepts connections for [`Purpose::Founding`]. It answers
+//! with its *peers*: the nodes at its `--join` addresses. A new node follows these lists transitively, and founds the
+//! cluster if
+//!
+//! 1. all nodes that it finds are new. One that does not answer may know a cluster that the others have lost;
+//! 2. the lists of each of them lead back to this node. Otherwise some of them could found a cluster without asking it;
+//! 3. it has the lowest id among them.
+//!
+//! All nodes that meet the first two conditions find the same set, so one of them founds and the others join. A node gets
+//! another id if its data directory is wiped. So the founder withholds its peers, which keeps all others from founding, and
+//! then checks a second time.
 
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    io,
+    sync::Mutex,
+    time::Duration,
+};
 
 use futures_util::{
-    FutureExt,
+    FutureExt, StreamExt,
     future::{join_all, select_ok},
+    stream,
 };
-use ringfort_cluster::{Address, NodeId};
+use ringfort_cluster::{Address, NodeId, codec};
 use tokio::time::timeout;
 
-use crate::bus::{Bus, Purpose, is_private};
-use crate::env::net::TcpListener;
+use crate::{
+    bus::{Bus, Purpose, is_private},
+    control::transport::{receive, send},
+    env::net::TcpListener,
+    runtime::lock::lock,
+};
 
 /// How long a node may take to say that it is new.
 const GREETING_LIMIT: Duration = Duration::from_secs(1);
@@ -24,91 +42,191 @@ const GREETING_LIMIT: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Says on the bus that this node is new, to all who ask.
-pub(super) async fn say_new(bus: &Bus, listeners: &[TcpListener]) -> Infallible {
-    join_all(listeners.iter().map(async |listener| {
-        loop {
-            match listener.accept().await {
-                Ok((_, from)) if bus.is_open() && !is_private(from) => {}
-                Ok((socket, _)) => {
-                    // A caller that wants something else is refused, and comes again.
-                    let greeting = bus.accept(socket, |purpose| purpose == Purpose::Founding);
-                    let _ = timeout(GREETING_LIMIT, greeting).await;
+/// Callers that each listener answers at a time.
+const CALLERS_AT_ONCE: usize = 64;
+
+/// The new nodes at a node's `--join` addresses.
+type Peers = BTreeMap<NodeId, Address>;
+
+/// The search of a new node for the node that founds the cluster.
+pub(super) struct Discovery<'a> {
+    bus: &'a Bus,
+    /// The `--join` addresses.
+    addresses: &'a [Address],
+    /// The answer to other nodes. `None` unless all peers are new, and while this node is about to found the cluster.
+    published: Mutex<Option<Peers>>,
+}
+
+/// What a new node does next.
+pub(super) enum Next {
+    /// It founds the cluster.
+    Found,
+    /// It asks for admission, because one of its peers may belong to a cluster.
+    Join,
+    /// It waits: all of its peers are new.
+    Wait,
+}
+
+/// What a new node has answered.
+enum Answer {
+    /// Its peers, unless it withholds them.
+    Peers(Option<Peers>),
+    /// It runs an earlier release, which sends no peers and requires the same `--join` list on all nodes.
+    Released,
+}
+
+impl<'a> Discovery<'a> {
+    pub(super) fn new(bus: &'a Bus, addresses: &'a [Address]) -> Self {
+        Self { bus, addresses, published: Mutex::default() }
+    }
+
+    /// Answers other new nodes until it is dropped.
+    pub(super) async fn answer(&self, listeners: &[TcpListener]) -> Infallible {
+        join_all(listeners.iter().map(|listener| {
+            let callers = stream::repeat(()).then(move |()| listener.accept());
+            callers.for_each_concurrent(CALLERS_AT_ONCE, move |accepted| async move {
+                match accepted {
+                    Ok((_, from)) if self.bus.is_open() && !is_private(from) => {}
+                    Ok((socket, _)) => {
+                        let exchange = async {
+                            let takes = |purpose| purpose == Purpose::Founding;
+                            let (_, _, mut connection) = self.bus.accept(socket, takes).await?;
+                            let peers = codec::encode(&*lock(&self.published));
+                            send(&mut connection, &peers).await
+                        };
+                        // A caller that wants something else is refused, and comes again.
+                        let _ = timeout(GREETING_LIMIT, exchange).await;
+                    }
+                    Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            })
+        }))
+        .await;
+        std::future::pending().await
+    }
+
+    /// Whether all nodes at the `--join` addresses are new.
+    pub(super) async fn are_peers_new(&self) -> bool {
+        self.ask_peers().await.is_some()
+    }
+
+    /// Finds out what this node does next. After [`Next::Found`], it withholds its peers.
+    pub(super) async fn next_step(&self) -> Next {
+        for _ in 0..2 {
+            let Some(answers) = self.ask_peers().await else {
+                *lock(&self.published) = None;
+                return Next::Join;
+            };
+            let own: Peers = answers.iter().map(|(node, address, _)| (*node, address.clone())).collect();
+            let is_first =
+                self.explore(&own, answers).await.is_some_and(|lists| founds(self.bus.node, &lists));
+            *lock(&self.published) = (!is_first).then_some(own);
+            if !is_first {
+                return Next::Wait;
             }
         }
-    }))
-    .await;
-    std::future::pending().await
-}
+        Next::Found
+    }
 
-/// Whether this node is to found the cluster of the nodes at these addresses.
-pub(super) async fn is_founder(bus: &Bus, addresses: &[Address]) -> bool {
-    // One that was given stands for two ports.
-    let given =
-        addresses.chunk_by(|one, other| (&one.host, one.client_port) == (&other.host, other.client_port));
-    let new: Option<BTreeSet<NodeId>> =
-        join_all(given.map(|places| new_node(bus, places))).await.into_iter().collect();
-    new.is_some_and(|new| new.contains(&bus.node) && new.first() == Some(&bus.node))
-}
+    /// The answers of all nodes at the `--join` addresses, if all of them are new.
+    async fn ask_peers(&self) -> Option<Vec<(NodeId, Address, Answer)>> {
+        // Each given address stands for two ports.
+        let given = self
+            .addresses
+            .chunk_by(|one, other| (&one.host, one.client_port) == (&other.host, other.client_port));
+        join_all(given.map(|places| self.ask(places))).await.into_iter().collect()
+    }
 
-/// The node at one of these places, if it is new.
-async fn new_node(bus: &Bus, places: &[Address]) -> Option<NodeId> {
-    let asked = places.iter().map(|place| {
-        async move {
-            let greeting = bus.connect_to(&place.host, place.bus_port, Purpose::Founding);
-            timeout(GREETING_LIMIT, greeting).await.ok().and_then(Result::ok).ok_or(())
+    /// Collects the peers of all nodes that the answers lead to. `None` if some are missing, or a node has a lower id.
+    async fn explore(
+        &self,
+        own: &Peers,
+        mut answers: Vec<(NodeId, Address, Answer)>,
+    ) -> Option<BTreeMap<NodeId, Peers>> {
+        let me = self.bus.node;
+        let mut lists = BTreeMap::from([(me, own.clone())]);
+        while !answers.is_empty() {
+            for (node, _, answer) in answers.into_iter().filter(|(node, ..)| *node != me) {
+                let peers = match answer {
+                    Answer::Peers(peers) => peers?,
+                    Answer::Released => own.clone(),
+                };
+                lists.insert(node, peers);
+            }
+            let named = lists.values().flatten().filter(|(node, _)| !lists.contains_key(node));
+            let unknown: Peers = named.map(|(node, address)| (*node, address.clone())).collect();
+            if lists.keys().chain(unknown.keys()).any(|node| *node < me) {
+                return None;
+            }
+            let asked = unknown.into_iter().map(|(node, address)| async move {
+                self.ask(&[address]).await.filter(|(found, ..)| *found == node)
+            });
+            answers = join_all(asked).await.into_iter().collect::<Option<_>>()?;
         }
-        .boxed()
-    });
-    select_ok(asked).await.ok().map(|((node, _), _)| node)
+        Some(lists)
+    }
+
+    /// The new node at one of these places, that place, and the node's answer.
+    async fn ask(&self, places: &[Address]) -> Option<(NodeId, Address, Answer)> {
+        let ask = |place: &Address| {
+            let place = place.clone();
+            let exchange = async move {
+                let (node, mut connection) =
+                    self.bus.connect_to(&place.host, place.bus_port, Purpose::Founding).await?;
+                let answer = match receive(&mut connection).await {
+                    Ok(bytes) => Answer::Peers(codec::decode(&bytes).map_err(io::Error::other)?),
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Answer::Released,
+                    Err(error) => return Err(error),
+                };
+                Ok((node, place, answer))
+            };
+            async move { timeout(GREETING_LIMIT, exchange).await? }.boxed()
+        };
+        select_ok(places.iter().map(ask)).await.ok().map(|(found, _)| found)
+    }
+}
+
+/// Whether `me` has the lowest id, and the peers of every node lead to it.
+fn founds(me: NodeId, lists: &BTreeMap<NodeId, Peers>) -> bool {
+    let mut leading = BTreeSet::new();
+    loop {
+        let leads = |peers: &Peers| peers.keys().any(|peer| *peer == me || leading.contains(peer));
+        let next: BTreeSet<NodeId> =
+            lists.iter().filter(|(_, peers)| leads(peers)).map(|(node, _)| *node).collect();
+        if next == leading {
+            return leading.len() == lists.len() && leading.first() == Some(&me);
+        }
+        leading = next;
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::testing::info;
 
-    /// A node that listens for the others.
-    async fn node(id: u8) -> (Bus, TcpListener, Address) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let bus_port = listener.local_addr().unwrap().port();
-        let address = Address {
-            host: "127.0.0.1".into(),
-            client_port: bus_port,
-            cluster_port: 0,
-            admin_port: 0,
-            bus_port,
-            tls_port: 0,
-            tls_cluster_port: 0,
+    /// The nodes that found a cluster. Node `n` has the `n`th list, and sees all lists that its own leads to.
+    fn founders(lists: &[&[u8]]) -> Vec<u8> {
+        let is_founder = |me: &u8| {
+            let (mut seen, mut open) = (BTreeMap::new(), vec![*me]);
+            while let Some(node) = open.pop() {
+                let list = lists[usize::from(node) - 1];
+                let peers: Peers = list.iter().map(|peer| (info(*peer).id, info(*peer).address)).collect();
+                if seen.insert(info(node).id, peers).is_none() {
+                    open.extend(list);
+                }
+            }
+            founds(info(*me).id, &seen)
         };
-        (Bus::new(NodeId([id; 20]), "s"), listener, address)
+        (1..=lists.len() as u8).filter(is_founder).collect()
     }
 
-    #[tokio::test]
-    async fn one_founds_and_only_when_all_are_new() {
-        let (one, one_listens, one_at) = node(1).await;
-        let (two, two_listens, two_at) = node(2).await;
-        let (three, three_listens, three_at) = node(3).await;
-        let [one_listens, two_listens, three_listens] = [[one_listens], [two_listens], [three_listens]];
-        let all = [three_at.clone(), one_at.clone(), two_at.clone()];
-        let founders = async || {
-            let asked = [&one, &two, &three].map(|bus| is_founder(bus, &all));
-            join_all(asked).await
-        };
-        let others = async { tokio::join!(say_new(&one, &one_listens), say_new(&two, &two_listens)) };
-        let before = tokio::select! { found = founders() => found, _ = others => unreachable!() };
-        assert_eq!(before, [false; 3], "the third may know a cluster");
-        let checked = async {
-            assert_eq!(founders().await, [true, false, false]);
-            assert!(!is_founder(&one, &[two_at, three_at]).await, "it was not given its own address");
-            assert!(is_founder(&one, &[one_at]).await);
-        };
-        tokio::select! {
-            () = checked => {}
-            _ = say_new(&one, &one_listens) => {}
-            _ = say_new(&two, &two_listens) => {}
-            _ = say_new(&three, &three_listens) => {}
-        }
+    #[test]
+    fn one_node_founds_whatever_the_lists_are() {
+        assert_eq!(founders(&[&[1, 2, 3], &[1, 2, 3], &[1, 2, 3]]), [1]);
+        assert_eq!(founders(&[&[1, 3], &[2, 3], &[1, 2, 3]]), [1]);
+        assert_eq!(founders(&[&[1, 3], &[2, 3], &[3]]), [3], "the third does not know of the others");
+        assert_eq!(founders(&[&[1, 2], &[2, 3], &[2, 3]]), [2]);
+        assert_eq!(founders(&[&[2], &[3], &[1]]), [1]);
     }
 }

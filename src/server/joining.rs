@@ -1,18 +1,22 @@
 //! How a node gets into its cluster: it founds one, joins one, or comes back to its own.
 //!
-//! A node founds a cluster only where it belongs to none and was given no address of another node, or where all nodes at
-//! these addresses are new, too ([`founding`]). Otherwise it asks there until it is let in, however long that takes.
+//! A node founds a cluster only where it belongs to none and was given no address of another node, or where all nodes that
+//! these addresses lead to are new, too ([`founding`](super::founding)). Otherwise it asks there until it is let in,
+//! however long that takes.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::select_ok};
 use ringfort_cluster::{
-    Address, Change, ClusterId, NodeId, NodeInfo, NodeState, ProposeError, Settings, Topology,
-    council::{Council, CouncilSettings, JoinError, LOG_BYTES, join},
+    Address, Change, ClusterId, NodeId, NodeInfo, NodeState, ProposeError, Refused, Settings, Topology,
+    council::{Council, CouncilSettings, JoinError, Joined, LOG_BYTES, join},
     directory::Directory,
 };
 
-use super::{Options, StartError, founding};
+use super::{
+    Options, StartError,
+    founding::{Discovery, Next},
+};
 use crate::{
     bus::Bus,
     control::{
@@ -28,6 +32,9 @@ const JOIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often a joining node says why it could not join, as long as that is the same.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
+
+/// How long a new node waits for another one to found the cluster before it logs a warning.
+const FOUNDER_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How long other nodes may take to say whether they ask clients for a password.
 const PASSWORD_LIMIT: Duration = Duration::from_secs(1);
@@ -51,18 +58,23 @@ pub(super) async fn enter(
     info: &NodeInfo,
     clock: &dyn Clock,
 ) -> Result<Arc<Council>, StartError> {
-    let is_new = directory.cluster().is_none();
-    let joined = if is_new && !way.addresses.is_empty() {
-        tokio::select! {
-            joined = find_cluster(options, way, info, clock) => joined?,
-            never = founding::say_new(way.bus, way.listeners) => match never {},
-        }
-    } else {
-        None
-    };
-    let founds = is_new && joined.is_none();
-    if is_new {
-        directory.enter_cluster(joined.unwrap_or_else(|| ClusterId(random::bytes())), None)?;
+    let was_interrupted = directory.cluster().is_some() && directory.is_founding();
+    if directory.cluster().is_none() {
+        let discovery = Discovery::new(way.bus, way.addresses);
+        let joined = if way.addresses.is_empty() {
+            None
+        } else {
+            tokio::select! {
+                joined = find_cluster(options, way, &discovery, info, clock) => joined?,
+                never = discovery.answer(way.listeners) => match never {},
+            }
+        };
+        directory.set_founding(joined.is_none())?;
+        directory.set_generation(joined.map(|joined| joined.generation).unwrap_or_default())?;
+        directory.enter_cluster(
+            joined.map_or_else(|| ClusterId(random::bytes()), |joined| joined.cluster),
+            None,
+        )?;
     }
     let spawn = |name: &'static str, body: Box<dyn FnOnce() + Send>| {
         tasks::thread(name, move || {
@@ -78,10 +90,17 @@ pub(super) async fn enter(
         tell_directives: events::tell_directives,
     };
     let council = Arc::new(Council::open(directory, Arc::new(way.calls.clone()), settings).await?);
-    if founds {
+    if directory.is_founding() {
         let settings = Settings { hash_seed: u64::from_le_bytes(random::bytes()), ..options.cluster.clone() };
-        council.found(settings, info.clone()).await.map_err(|error| StartError::Found(error.to_string()))?;
+        let founded = match council.found(settings, info.clone()).await {
+            Err(ProposeError::Refused(Refused::Founding)) if was_interrupted => {
+                council.propose(Change::Admit(info.clone())).await
+            }
+            founded => founded,
+        };
+        founded.map_err(|error| StartError::Found(error.to_string()))?;
         found_slot_rule(&council, &options.settings.slot_rule, info).await?;
+        directory.set_founding(false)?;
         say_founded(&options.data_dir, directory);
     }
     Ok(council)
@@ -92,18 +111,56 @@ pub(super) async fn enter(
 async fn find_cluster(
     options: &Options,
     way: Way<'_>,
+    discovery: &Discovery<'_>,
     info: &NodeInfo,
     clock: &dyn Clock,
-) -> Result<Option<ClusterId>, StartError> {
+) -> Result<Option<Joined>, StartError> {
+    loop {
+        let until_all_are_new = async {
+            loop {
+                tokio::time::sleep(JOIN_PAUSE).await;
+                if discovery.are_peers_new().await {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            joined = be_admitted(options, way, info, clock) => return joined.map(Some),
+            () = until_all_are_new => {}
+        }
+        let mut warn_at = clock.boot() + FOUNDER_PATIENCE.as_nanos() as u64;
+        loop {
+            match discovery.next_step().await {
+                Next::Found => return Ok(None),
+                Next::Join => break,
+                Next::Wait => tokio::time::sleep(JOIN_PAUSE).await,
+            }
+            if clock.boot() >= warn_at {
+                warn_at = clock.boot() + SAY_AGAIN.as_nanos() as u64;
+                tracing::warn!(
+                    "all nodes of --join are new; no cluster is founded until those of their lists answer too"
+                );
+            }
+        }
+    }
+}
+
+/// Asks at the addresses that the node was given until it is let into their cluster.
+async fn be_admitted(
+    options: &Options,
+    way: Way<'_>,
+    info: &NodeInfo,
+    clock: &dyn Clock,
+) -> Result<Joined, StartError> {
+    // A client port may take a second to fail, so the default bus ports come first.
+    let mut addresses = way.addresses.to_vec();
+    addresses.sort_by_key(|address| address.bus_port == address.client_port);
     let mut said = RepeatFilter::default();
     loop {
-        check_password(options, way.calls, way.addresses).await?;
-        match join(way.calls, way.addresses, None, info).await {
-            Ok(joined) => return Ok(Some(joined.cluster)),
+        check_password(options, way.calls, &addresses).await?;
+        match join(way.calls, &addresses, info).await {
+            Ok(joined) => return Ok(joined),
             Err(JoinError::Nobody(tried)) => {
-                if founding::is_founder(way.bus, way.addresses).await {
-                    return Ok(None);
-                }
                 let why = tried.join("; ");
                 if said.is_due(&why, clock.boot()) {
                     tracing::warn!("no node of the cluster could help yet: {why}");

@@ -26,7 +26,7 @@ use std::{
 use arc_swap::ArcSwap;
 use ringfort_cluster::{
     Address, Member, NodeId, NodeInfo, Settings, Topology, Version,
-    council::{JoinError, join},
+    council::JoinError,
     directory::Directory,
     fatal::Fatal,
     lease::{agent::Agent, clocks::Clocks},
@@ -308,7 +308,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     // This comes after the bus is served, since all nodes of the cluster may be coming back, and need each other's
     // answers.
     if comes_back.is_some() {
-        match join(&calls, &addresses, comes_back, &info).await {
+        match council.rejoin(&addresses, &info).await {
             // If no address helps, the node finds the cluster by its own log.
             Ok(_) | Err(JoinError::Nobody(_)) => {}
             Err(error) => return Err(error.into()),
@@ -317,6 +317,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let cluster = directory.cluster().ok_or_else(|| Fatal::NoCluster { path: options.data_dir.clone() })?;
     let topology = tokio::select! {
         topology = joining::wait_for_topology(&council, info.id) => topology,
+        fatal = council.fenced() => return Err(fatal.into()),
         error = contact::explain_wait(&bus, &calls, cluster, &info) => return Err(error.into()),
     };
     if !acl::set_passwords(&topology.directives.0) {

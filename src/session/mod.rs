@@ -372,6 +372,9 @@ impl Session {
         self.writes.note(&written);
         let Some(reply) = self.whole_reply(hole, reply, router) else { return };
         let (bytes, error) = (reply.len() as u64, is_error(&reply).then(|| reply.clone()));
+        if let Some(error) = &error {
+            self.writes.note_error(error);
+        }
         if let Some(command) = self.output.fill(hole, reply)
             && let Some(error) = error
         {
@@ -628,8 +631,8 @@ impl Session {
             Ok(what) => {
                 let hole = self.output.leave_hole(discard, command, 0);
                 self.blocked_on = Some(hole);
-                router.wait(Asker::Client { conn: self.key, hole }, what, self.writes.all());
-                self.writes.forget_older_epochs();
+                let written = self.writes.for_wait(&router.node.topology.load());
+                router.wait(Asker::Client { conn: self.key, hole }, what, written);
             }
         }
     }

@@ -1,9 +1,9 @@
 //! What a connection has written: what WAIT waits for.
 
-use ringfort_cluster::{Offset, ShardId};
+use ringfort_cluster::{Epoch, Offset, ShardId, Topology};
 
 use crate::{
-    commands::wait::WritePosition,
+    commands::wait::{WritePosition, is_lost},
     routing::{LogPositions, Router, WatermarkSet},
 };
 
@@ -21,6 +21,20 @@ const FEW: usize = 4;
 const TRIES: u8 = 8;
 const PERIOD: u8 = 64;
 
+/// Takes the place of a lost write that WAIT has reported, until the connection writes to the shard again.
+const REPORTED: (Epoch, Offset) = (Epoch(0), Offset(0));
+
+/// Whether WAIT must answer 0 for a write that has no position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Doubt {
+    #[default]
+    None,
+    /// The next WAIT reports it.
+    Unreported,
+    /// WAIT has reported it, and does so again until the connection writes.
+    Reported,
+}
+
 /// How far the writes of a connection reached in the logs of their shards, in each epoch.
 #[derive(Debug, Default)]
 pub struct Writes {
@@ -33,6 +47,9 @@ pub struct Writes {
     watermarks: Option<Box<WatermarkSet>>,
     /// Sweeps since the last write or WAIT, modulo [`PERIOD`].
     sweeps: u8,
+    /// All sweeps, modulo [`PERIOD`].
+    age: u8,
+    doubt: Doubt,
 }
 
 impl Writes {
@@ -51,6 +68,44 @@ impl Writes {
         }
     }
 
+    /// Notes the error that a command was answered with: it may say that the outcome of a write is unknown.
+    pub fn note_error(&mut self, reply: &[u8]) {
+        if reply.starts_with(b"-UNKNOWN") {
+            self.doubt = Doubt::Unreported;
+        }
+    }
+
+    /// The positions that WAIT waits for; `None` if a write is lost or in doubt.
+    pub fn for_wait(&mut self, topology: &Topology) -> Option<&[WritePosition]> {
+        self.all();
+        self.carry_forward(topology);
+        if self.doubt == Doubt::Unreported {
+            self.doubt = Doubt::Reported;
+        }
+        if self.sorted.iter().any(|position| is_lost(topology, *position)) {
+            self.report_losses(topology);
+        }
+        let is_certain =
+            self.doubt == Doubt::None && self.sorted.iter().all(|known| (known.1, known.2) != REPORTED);
+        is_certain.then_some(&self.sorted)
+    }
+
+    /// Replaces lost positions by what keeps WAIT at 0 until the connection has written again.
+    fn report_losses(&mut self, topology: &Topology) {
+        let mut left = Vec::with_capacity(self.sorted.len());
+        for positions in self.sorted.chunk_by(|a, b| a.0 == b.0) {
+            let (lost, kept): (Vec<_>, Vec<_>) =
+                positions.iter().partition(|known| is_lost(topology, **known));
+            if kept.is_empty() {
+                left.push((positions[0].0, REPORTED.0, REPORTED.1));
+            } else if lost.iter().any(|known: &WritePosition| (known.1, known.2) != REPORTED) {
+                self.doubt = Doubt::Reported;
+            }
+            left.extend::<Vec<WritePosition>>(kept);
+        }
+        self.sorted = left;
+    }
+
     /// All that is remembered, in order of shards and epochs.
     pub fn all(&mut self) -> &[WritePosition] {
         self.sweeps = 0;
@@ -61,6 +116,10 @@ impl Writes {
     /// Gives memory back if the connection has stopped writing. Call it about once a second, and
     /// [`Router::raise_watermarks`] after all connections.
     pub fn sweep(&mut self, router: &mut Router) {
+        self.age = (self.age + 1) % PERIOD;
+        if self.age == 0 {
+            self.refresh(&router.node.topology.load());
+        }
         // Each sweep leaves `recent` without memory, so writes need no flag of their own.
         let has_written = self.recent.capacity() > 0;
         if has_written {
@@ -79,23 +138,54 @@ impl Writes {
 
     /// Brings all that is remembered into `sorted`.
     fn expand(&mut self) {
+        self.sort_in();
         if let Some(watermarks) = self.watermarks.take() {
+            // These are no new writes.
+            let doubt = self.doubt;
             let mut positions = watermarks.positions();
             positions.sort_unstable();
             self.note(&positions);
+            self.sort_in();
+            self.doubt = doubt;
         }
-        self.sort_in();
     }
 
-    /// Forgets what was written in epochs before the newest of each shard: the reply to WAIT says what became of it.
-    pub fn forget_older_epochs(&mut self) {
-        self.expand();
-        let newest = self.sorted.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last).copied().collect();
-        self.sorted = newest;
+    /// Moves the writes that have survived into the current epochs of their shards. A topology remembers only a few epochs,
+    /// so these writes would otherwise be in doubt some day.
+    fn carry_forward(&mut self, topology: &Topology) {
+        for position in &mut self.sorted {
+            position.1 = later_epoch(topology, *position).unwrap_or(position.1);
+        }
+        self.sorted.sort_unstable();
+        self.sorted.dedup_by(|later, earlier| {
+            let is_same = (later.0, later.1) == (earlier.0, earlier.1);
+            if is_same {
+                earlier.2 = later.2;
+            }
+            is_same
+        });
+    }
+
+    /// Calls [`Self::carry_forward`] if it has anything to do.
+    fn refresh(&mut self, topology: &Topology) {
+        let shared = self.watermarks.as_ref().map(|watermarks| watermarks.positions()).unwrap_or_default();
+        if self
+            .sorted
+            .iter()
+            .chain(&self.recent)
+            .chain(&shared)
+            .any(|position| later_epoch(topology, *position).is_some())
+        {
+            self.all();
+            self.carry_forward(topology);
+        }
     }
 
     fn sort_in(&mut self) {
         let mut recent = std::mem::take(&mut self.recent);
+        if self.doubt == Doubt::Reported && !recent.is_empty() {
+            self.doubt = Doubt::None;
+        }
         for (shard, epoch, offset) in recent.drain(..) {
             let is_it = |known: &WritePosition| (known.0, known.1) == (shard, epoch);
             // Once a client has written to all shards, each of them lies at the index that is its number.
@@ -128,11 +218,25 @@ impl Writes {
     }
 }
 
+/// The current epoch of a write's shard, if the write is of an earlier one and has survived.
+fn later_epoch(topology: &Topology, (id, epoch, offset): WritePosition) -> Option<Epoch> {
+    let shard = topology.shards.get(usize::from(id.0))?;
+    (epoch < shard.epoch && shard.contains(epoch, offset)).then_some(shard.epoch)
+}
+
 #[cfg(test)]
 mod tests {
-    use ringfort_cluster::Epoch;
-
     use super::*;
+    use crate::node::testing;
+
+    /// A topology in which the second shard has this history.
+    fn history(began: &[(u64, u64)]) -> Topology {
+        let mut topology = testing::topology();
+        let shard = &mut topology.shards[1];
+        shard.began = began.iter().map(|(epoch, at)| (Epoch(*epoch), Offset(*at))).collect();
+        shard.epoch = shard.began[began.len() - 1].0;
+        topology
+    }
 
     fn position(shard: u16, epoch: u64, offset: u64) -> (ShardId, Epoch, Offset) {
         (ShardId(shard), Epoch(epoch), Offset(offset))
@@ -149,13 +253,46 @@ mod tests {
             write(&mut writes, shard, epoch, offset);
         }
         assert_eq!(writes.all(), [position(0, 1, 7), position(1, 1, 100), position(1, 2, 90)]);
-        writes.forget_older_epochs();
-        assert_eq!(writes.all(), [position(0, 1, 7), position(1, 2, 90)]);
+        let topology = history(&[(1, 0), (2, 70)]);
+        assert_eq!(writes.for_wait(&topology), None);
+        assert_eq!(writes.for_wait(&topology), None, "nothing was written since");
+        write(&mut writes, 0, 1, 8);
+        assert_eq!(writes.for_wait(&topology).unwrap(), [position(0, 1, 8), position(1, 2, 90)]);
         for epoch in 3..=6 {
             write(&mut writes, 1, epoch, 200);
         }
         assert_eq!(writes.all()[1], position(1, 3, u64::MAX), "what was forgotten counts as lost");
         assert_eq!(writes.all().len(), 1 + EPOCHS_LIMIT);
+    }
+
+    #[test]
+    fn a_lost_write_counts_until_its_shard_is_written_again() {
+        let (mut writes, topology) = (Writes::default(), history(&[(2, 500)]));
+        write(&mut writes, 1, 1, 100);
+        assert_eq!(writes.for_wait(&topology), None);
+        write(&mut writes, 0, 1, 7);
+        assert_eq!(writes.for_wait(&topology), None);
+        write(&mut writes, 1, 2, 600);
+        assert_eq!(writes.for_wait(&topology).unwrap(), [position(0, 1, 7), position(1, 2, 600)]);
+    }
+
+    #[test]
+    fn an_unknown_outcome_is_reported_before_it_is_forgotten() {
+        let (mut writes, topology) = (Writes::default(), testing::topology());
+        writes.note_error(b"-UNKNOWN The node has failed\r\n");
+        write(&mut writes, 0, 1, 7);
+        assert_eq!(writes.for_wait(&topology), None);
+        assert_eq!(writes.for_wait(&topology), None);
+        write(&mut writes, 0, 1, 8);
+        assert!(writes.for_wait(&topology).is_some());
+    }
+
+    #[test]
+    fn a_write_that_has_survived_outlasts_the_history() {
+        let mut writes = Writes::default();
+        write(&mut writes, 1, 1, 100);
+        writes.refresh(&history(&[(1, 0), (2, 100)]));
+        assert_eq!(writes.for_wait(&history(&[(2, 100), (3, 200)])).unwrap(), [position(1, 3, 100)]);
     }
 
     #[test]

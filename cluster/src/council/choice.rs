@@ -165,7 +165,7 @@ mod tests {
         };
         assert_eq!(choose(&five, &standing).len(), 3);
         let mut one = topology(&[""]);
-        one.apply(&Change::Drain { node: id(1), draining: true }).unwrap();
+        one.nodes.get_mut(&id(1)).unwrap().draining = true;
         assert_eq!(chosen(&one, &[1], &[]), ids(&[1]));
     }
 

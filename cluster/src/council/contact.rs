@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use super::{
+    Council,
     network::{Answer, Envelope, NoAnswer, Rejection, Request, Transport, ask},
     propose::{PROPOSE_LIMIT, ProposeError},
 };
 use crate::{
     change::Refused,
     codec,
+    generation::Generation,
     ids::{ClusterId, NodeId, Version},
     topology::{Address, NodeInfo, Topology},
 };
@@ -26,6 +28,8 @@ pub struct Joined {
     pub cluster: ClusterId,
     /// The version of the topology that knows the node.
     pub version: Version,
+    /// Its generation.
+    pub generation: Generation,
 }
 
 /// Why a node was not admitted.
@@ -55,24 +59,53 @@ pub enum JoinError {
     /// The cluster refuses this incarnation.
     #[error(transparent)]
     Refused(#[from] Refused),
+    /// The node at one of the addresses belongs to a later generation of the cluster.
+    #[error(
+        "this node is fenced: `ringfort cluster recover` was run on another node, and the cluster goes on without this \
+         one; empty its data directory and start it with --join and the address of a node of the recovered cluster"
+    )]
+    OtherGeneration(Generation),
     /// None of the addresses could help. A later attempt may succeed.
     #[error("no member could be reached, or none has a leader: {}", .0.join("; "))]
     Nobody(Vec<String>),
 }
 
-/// Asks the nodes at these addresses, one after the other, to have this one admitted: for a node that is new, and for
-/// one that comes back and cannot reach the council by its own log.
-///
-/// `cluster` is the one that the node belongs to already, if any.
+/// Asks the nodes at these addresses, one after the other, to have this one admitted. This is for a new node; see also
+/// [`Council::rejoin`].
 pub async fn join(
     transport: &dyn Transport,
     addresses: &[Address],
+    info: &NodeInfo,
+) -> Result<Joined, JoinError> {
+    join_as(transport, addresses, None, Generation::default(), info).await
+}
+
+impl Council {
+    /// Does what [`join`] does, for a node that comes back and cannot reach the council by its own log.
+    pub async fn rejoin(&self, addresses: &[Address], info: &NodeInfo) -> Result<Joined, JoinError> {
+        let links = &self.links;
+        if let Some(later) = links.generation.fenced_by() {
+            return Err(JoinError::OtherGeneration(later));
+        }
+        let joined =
+            join_as(&*links.transport, addresses, Some(links.cluster), links.generation.get(), info).await;
+        if let Err(JoinError::OtherGeneration(theirs)) = &joined {
+            links.generation.observe(*theirs);
+        }
+        joined
+    }
+}
+
+async fn join_as(
+    transport: &dyn Transport,
+    addresses: &[Address],
     cluster: Option<ClusterId>,
+    generation: Generation,
     info: &NodeInfo,
 ) -> Result<Joined, JoinError> {
     let mut tried = Vec::new();
     for address in addresses {
-        let envelope = Envelope { cluster, request: Request::Join(info.clone()) };
+        let envelope = Envelope { cluster, request: Request::Join(info.clone()), generation };
         let mut answer = ask(codec::FORMAT, transport, None, address, &envelope, JOIN_LIMIT).await;
         // The node there may run an earlier release. It accepts no format older than that of its cluster.
         for format in (codec::FIRST..codec::FORMAT).rev() {
@@ -82,15 +115,15 @@ pub async fn join(
             answer = ask(format, transport, None, address, &envelope, JOIN_LIMIT).await;
         }
         let why = match answer {
-            Ok(Answer::Joined(cluster, Ok(outcome))) => {
+            Ok(Answer::Joined(cluster, Ok(outcome), generation)) => {
                 let version = outcome.version;
-                return Ok(Joined { cluster, version });
+                return Ok(Joined { cluster, version, generation });
             }
-            Ok(Answer::Joined(_, Err(ProposeError::Refused(Refused::Unfit)))) => {
+            Ok(Answer::Joined(_, Err(ProposeError::Refused(Refused::Unfit)), _)) => {
                 return Err(JoinError::AddressTaken(info.address.clone()));
             }
-            Ok(Answer::Joined(_, Err(ProposeError::Refused(refused)))) => return Err(refused.into()),
-            Ok(Answer::Joined(_, Err(error))) => error.to_string(),
+            Ok(Answer::Joined(_, Err(ProposeError::Refused(refused)), _)) => return Err(refused.into()),
+            Ok(Answer::Joined(_, Err(error), _)) => error.to_string(),
             Ok(_) => "an answer to another question".into(),
             Err(NoAnswer::Rejected(Rejection::OtherCluster(found))) if cluster.is_some() => {
                 return Err(JoinError::OtherCluster {
@@ -98,6 +131,11 @@ pub async fn join(
                     found,
                     wanted: cluster.unwrap_or(found),
                 });
+            }
+            Err(NoAnswer::Rejected(Rejection::OtherGeneration(theirs)))
+                if cluster.is_some() && theirs.number > generation.number =>
+            {
+                return Err(JoinError::OtherGeneration(theirs));
             }
             Err(error) => error.to_string(),
         };
@@ -115,7 +153,8 @@ pub async fn read_topology(
     address: &Address,
     newer_than: Version,
 ) -> std::io::Result<Option<Topology>> {
-    let envelope = Envelope { cluster: Some(cluster), request: Request::Topology(newer_than) };
+    let request = Request::Topology(newer_than);
+    let envelope = Envelope { cluster: Some(cluster), request, generation: Generation::default() };
     match ask(envelope.request.format(), transport, to, address, &envelope, TOPOLOGY_LIMIT).await {
         Ok(Answer::Topology(topology)) => Ok(topology.map(|topology| *topology)),
         Ok(_) => Err(std::io::Error::other("an answer to another question")),

@@ -23,6 +23,7 @@ use crate::{
     change::{Change, Outcome, Refused, Verdict},
     events::{TellDirectives, events_of},
     ids::Version,
+    invariants,
     topology::Topology,
 };
 
@@ -76,6 +77,7 @@ impl Machine {
         let mut next = Topology::clone(&before);
         let result = next.apply(change);
         if next.version != before.version {
+            invariants::check(&before, &next);
             // An entry is in the log only if all nodes read its format.
             next.format = proposal.format().max(if before.is_founded() { before.format } else { 0 });
             if let Some(wall_ms) = wall_ms {

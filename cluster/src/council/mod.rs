@@ -17,7 +17,7 @@
 //! - *join*: open the directory, [`join`], enter the cluster that it names, open the council. The leader's next
 //!   `reconcile` sends it the log; the first of [`Council::changes`] says that it is there.
 //! - *restart*: open the directory (a new incarnation), open the council, answer requests, and
-//!   [`Council::propose`] the admission of the new incarnation; by [`join`] if there is no leader that can be reached.
+//!   [`Council::propose`] the admission of the new incarnation; by [`Council::rejoin`] if there is no leader that can be reached.
 //! - *leave*: [`Council::hand_over`], [`Council::shutdown`].
 //! - *go on alone*: [`Council::recover`], if an operator declares that a majority is gone for good.
 //!
@@ -26,6 +26,7 @@
 mod addresses;
 mod choice;
 mod contact;
+mod fencing;
 mod file;
 mod log;
 mod machine;
@@ -70,6 +71,7 @@ use crate::{
     disk::{self, Allocate},
     events::TellDirectives,
     fatal::Fatal,
+    generation::OwnGeneration,
     host,
     ids::{Incarnation, NodeId, Version},
     topology::{NodeInfo, Settings, Topology},
@@ -199,11 +201,12 @@ impl Council {
     ) -> Result<Self, Fatal> {
         let cluster =
             directory.cluster().ok_or_else(|| Fatal::NoCluster { path: directory.path().to_owned() })?;
+        let generation = OwnGeneration::open(directory.path())?;
         let size = settings.log_bytes.max(LOG_BYTES_LEAST);
         let file = LogFile::open(directory.path(), size, allocate)?;
         let log = Log::start(file, settings.spawn)?;
         let published = Published::new();
-        let links = Links::new(cluster, transport, published.clone());
+        let links = Links::new(cluster, transport, published.clone(), generation);
         let node = directory.node();
         let config = Arc::new(config().validate().expect("constants that fit together"));
         let machine = Machine::new(log.clone(), published, settings.tell_directives);
@@ -285,6 +288,7 @@ impl Council {
         if envelope.cluster.map_or(!joins, |meant| meant != cluster) {
             return Err(Rejection::OtherCluster(cluster));
         }
+        self.check_generation(envelope.cluster.map(|_| envelope.generation), &request)?;
         let topology = self.topology().load_full();
         let admits = joins || matches!(request, Request::Propose(Change::Admit(_)));
         if admits && topology.is_founded() && bytes.first().is_some_and(|format| *format < topology.format) {
@@ -293,7 +297,10 @@ impl Council {
         match answer_raft(&self.raft, request).await? {
             Ok(answer) => Ok(answer),
             Err(Request::Propose(change)) => Ok(Answer::Proposed(self.propose_for_other(change).await)),
-            Err(Request::Join(info)) => Ok(Answer::Joined(cluster, self.propose(Change::Admit(info)).await)),
+            Err(Request::Join(info)) => {
+                let admitted = self.propose(Change::Admit(info)).await;
+                Ok(Answer::Joined(cluster, admitted, self.links.generation.get()))
+            }
             Err(Request::Topology(newer_than)) => {
                 let newer = (topology.version > newer_than).then(|| Box::new(Topology::clone(&topology)));
                 Ok(Answer::Topology(newer))

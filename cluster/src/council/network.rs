@@ -32,7 +32,8 @@ use super::{
 };
 use crate::{
     change::{Change, Outcome},
-    codec,
+    codec::{self, Since},
+    generation::{Generation, OwnGeneration},
     ids::{ClusterId, NodeId, Version},
     topology::{Address, NodeInfo, Topology},
 };
@@ -71,6 +72,9 @@ pub(super) struct Envelope {
     /// `None` means any cluster. Only a request to join may have it.
     pub(super) cluster: Option<ClusterId>,
     pub(super) request: Request,
+    /// The generation of the sender.
+    #[serde(with = "Since::<{ codec::CAPACITY }>")]
+    pub(super) generation: Generation,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -109,7 +113,11 @@ pub(super) enum Answer {
     Snapshot(SnapshotResponse<Types>),
     Transfer(TransferLeaderResponse<Types>),
     Proposed(Result<Outcome, ProposeError>),
-    Joined(ClusterId, Result<Outcome, ProposeError>),
+    Joined(
+        ClusterId,
+        Result<Outcome, ProposeError>,
+        #[serde(with = "Since::<{ codec::CAPACITY }>")] Generation,
+    ),
     Topology(Option<Box<Topology>>),
 }
 
@@ -118,6 +126,7 @@ impl Answer {
     pub(super) fn format(&self) -> u8 {
         match self {
             Self::Topology(Some(topology)) => topology.format,
+            Self::Joined(_, _, generation) if generation.number > 0 => codec::CAPACITY,
             _ => codec::FIRST,
         }
     }
@@ -135,6 +144,9 @@ pub enum Rejection {
     /// Agreement has stopped on that node.
     #[error("agreement has stopped on this node: {0}")]
     Stopped(String),
+    /// The sender belongs to another generation than this one, which is the latest that the node knows.
+    #[error("the cluster was recovered, and this node belongs to another generation of it")]
+    OtherGeneration(Generation),
 }
 
 /// Why a request has no answer.
@@ -167,6 +179,8 @@ pub(super) async fn ask(
     envelope: &Envelope,
     limit: Duration,
 ) -> Result<Answer, NoAnswer> {
+    // Only a cluster of format 4 has later generations.
+    let format = if envelope.generation.number > 0 { format.max(codec::CAPACITY) } else { format };
     let request = codec::encode_in(format, envelope);
     if request.len() > MESSAGE_LIMIT {
         return Err(NoAnswer::Lost(io::ErrorKind::InvalidInput.into()));
@@ -184,6 +198,7 @@ pub(super) struct Links {
     pub(super) cluster: ClusterId,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) published: Published,
+    pub(super) generation: Arc<OwnGeneration>,
     /// Whether this node grants itself what Raft asks of the others.
     stands_in: Arc<AtomicBool>,
 }
@@ -198,8 +213,13 @@ impl Drop for StandIn {
 }
 
 impl Links {
-    pub(super) fn new(cluster: ClusterId, transport: Arc<dyn Transport>, published: Published) -> Self {
-        Self { cluster, transport, published, stands_in: Arc::default() }
+    pub(super) fn new(
+        cluster: ClusterId,
+        transport: Arc<dyn Transport>,
+        published: Published,
+        generation: OwnGeneration,
+    ) -> Self {
+        Self { cluster, transport, published, generation: Arc::new(generation), stands_in: Arc::default() }
     }
 
     /// From now on, and until the result is dropped, whatever Raft asks of others is granted without asking them. Only
@@ -215,13 +235,20 @@ impl Links {
 
     /// Asks a member of the same cluster, where the topology says that it is.
     pub(super) async fn ask(&self, to: &Peer, request: Request, limit: Duration) -> Result<Answer, NoAnswer> {
-        let envelope = Envelope { cluster: Some(self.cluster), request };
+        if let Some(later) = self.generation.fenced_by() {
+            return Err(Rejection::OtherGeneration(later).into());
+        }
+        let envelope = Envelope { cluster: Some(self.cluster), request, generation: self.generation.get() };
         let topology = self.published.topology.load_full();
         let address = topology.nodes.get(&to.node).map_or(&to.address, |node| &node.info.address);
         // Who proposes has to show that it reads what the cluster uses.
         let proposes = matches!(envelope.request, Request::Propose(_)) && topology.is_founded();
         let format = envelope.request.format().max(if proposes { topology.format } else { codec::FIRST });
-        ask(format, &*self.transport, Some(to.node), address, &envelope, limit).await
+        let answer = ask(format, &*self.transport, Some(to.node), address, &envelope, limit).await;
+        if let Err(NoAnswer::Rejected(Rejection::OtherGeneration(theirs))) = &answer {
+            self.generation.observe(*theirs);
+        }
+        answer
     }
 }
 

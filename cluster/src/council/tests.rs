@@ -118,7 +118,7 @@ impl Cluster {
     /// A new node asks node 1 to be admitted, and starts.
     async fn join(&mut self, node: u8) -> Arc<Council> {
         let addresses = [node_info(99, 1).address, node_info(1, 1).address];
-        let joined = join(&self.net, &addresses, None, &node_info(node, 1)).await.unwrap();
+        let joined = join(&self.net, &addresses, &node_info(node, 1)).await.unwrap();
         assert_eq!(joined.cluster, CLUSTER);
         self.start(node).await
     }
@@ -271,7 +271,7 @@ async fn a_cluster_that_was_stopped_as_a_whole_comes_back_with_all_that_was_agre
 #[tokio::test]
 async fn a_lone_node_leads_again_after_a_restart() {
     let mut cluster = Cluster::founded().await;
-    cluster.node(1).propose(drain(1, true)).await.unwrap();
+    cluster.node(1).propose(drain(1, false)).await.unwrap();
     cluster.stop(1).await;
     let council = cluster.start(1).await;
     let outcome = council.propose(drain(1, false)).await.unwrap();
@@ -414,7 +414,7 @@ async fn the_one_voter_of_two_nodes_hands_over_to_a_node_that_did_not_vote() {
     cluster.node(1).propose(drain(1, true)).await.unwrap();
     until_council_is(&cluster, &[2]).await;
     assert!(cluster.node(2).is_leader());
-    cluster.node(1).propose(drain(2, true)).await.unwrap();
+    cluster.node(1).propose(drain(1, false)).await.unwrap();
 }
 
 #[tokio::test]
@@ -452,15 +452,25 @@ async fn who_is_left_for_good_goes_on_with_all_that_it_knows() {
     let before = alone.topology().load_full();
     alone.recover().await.unwrap();
     assert_eq!((alone.configuration().voters, alone.configuration().outgoing), (ids(&[3]), None));
-    assert_eq!(alone.topology().load_full(), before);
+    let after = alone.topology().load_full();
+    assert!(after.nodes.keys().eq(before.nodes.keys()) && after.nodes[&NodeId([2; 20])].draining);
+    assert_eq!([1, 2, 3].map(|node| after.is_fenced(&NodeId([node; 20]))), [true, true, false]);
     let outcome = alone.propose(drain(2, false)).await.unwrap();
-    assert_eq!(outcome.version, before.version.next());
+    assert_eq!(outcome.version, after.version.next());
     // It stays so, and others can join.
     cluster.stop(3).await;
     let alone = cluster.start(3).await;
     until(&alone, |council| council.topology().load().version == outcome.version).await;
     alone.propose(drain(1, true)).await.unwrap();
     assert_eq!(alone.configuration().voters, ids(&[3]));
+    // An old node is fenced at its first contact, and does not start again.
+    let old = cluster.start(1).await;
+    alone.announce_generation().await;
+    assert!(old.is_fenced() && !alone.is_fenced());
+    cluster.stop(1).await;
+    let directory = Directory::open(&cluster.place.path().join("1"), NodeId([1; 20])).unwrap();
+    let opened = Council::open(&directory, Arc::new(cluster.net.clone()), SETTINGS).await;
+    assert!(matches!(opened, Err(Fatal::Fenced { .. })));
 }
 
 /// A snapshot is built from a state that is copied first, and one that a leader sends may be installed meanwhile.
@@ -486,14 +496,18 @@ async fn a_snapshot_that_is_done_late_does_not_replace_a_newer_one() {
 async fn what_is_meant_for_another_cluster_is_refused() {
     let cluster = Cluster::founded().await;
     let (other, here) = (ClusterId([8; 20]), node_info(1, 1).address);
-    let refused = join(&cluster.net, std::slice::from_ref(&here), Some(other), &node_info(2, 1)).await;
+    let directory = Directory::open(&cluster.place.path().join("2"), NodeId([2; 20])).unwrap();
+    directory.enter_cluster(other, None).unwrap();
+    let stranger = Council::open(&directory, Arc::new(cluster.net.clone()), SETTINGS).await.unwrap();
+    let refused = stranger.rejoin(std::slice::from_ref(&here), &node_info(2, 1)).await;
     let refused = refused.unwrap_err();
     assert!(
         matches!(&refused, JoinError::OtherCluster { found, wanted, .. } if (*found, *wanted) == (CLUSTER, other)),
         "{refused}"
     );
     assert!(read_topology(&cluster.net, other, None, &here, Version(0)).await.is_err());
-    let envelope = Envelope { cluster: None, request: Request::Propose(drain(1, true)) };
+    let envelope =
+        Envelope { cluster: None, request: Request::Propose(drain(1, true)), generation: Default::default() };
     let answer: Result<Answer, Rejection> =
         codec::decode(&cluster.node(1).answer(codec::encode(&envelope)).await).unwrap();
     assert_eq!(
@@ -519,14 +533,14 @@ async fn an_incarnation_that_is_over_is_not_admitted() {
     cluster.join(2).await;
     cluster.node(1).propose(Change::Admit(node_info(2, 5))).await.unwrap();
     let addresses = [node_info(1, 1).address];
-    let refused = join(&cluster.net, &addresses, Some(CLUSTER), &node_info(2, 4)).await;
+    let refused = cluster.node(1).rejoin(&addresses, &node_info(2, 4)).await;
     assert!(matches!(refused, Err(JoinError::Refused(Refused::IncarnationOver))));
 }
 
 #[tokio::test]
 async fn nobody_to_join_is_told_with_all_that_were_tried() {
     let addresses = [node_info(98, 1).address, node_info(99, 1).address];
-    let error = join(&Net::default(), &addresses, None, &node_info(2, 1)).await.unwrap_err();
+    let error = join(&Net::default(), &addresses, &node_info(2, 1)).await.unwrap_err();
     assert!(matches!(&error, JoinError::Nobody(tried) if tried.len() == 2), "{error}");
 }
 
@@ -864,10 +878,10 @@ async fn a_new_node_joins_by_a_node_of_the_release_before_and_that_one_by_no_clu
         until(&council, |council| council.is_leader() && council.topology().load().is_founded()).await;
         let older = Older(Arc::clone(&council), earlier.format);
         let addresses = [node_info(1, 1).address];
-        join(&older, &addresses, None, &node_info(2, 1)).await.unwrap();
+        join(&older, &addresses, &node_info(2, 1)).await.unwrap();
         assert!(council.topology().load().nodes.contains_key(&NodeId([2; 20])));
         council.propose(Change::Raise(codec::FORMAT)).await.unwrap();
-        let refused = join(&older, &addresses, None, &node_info(3, 1)).await.unwrap_err();
+        let refused = join(&older, &addresses, &node_info(3, 1)).await.unwrap_err();
         assert!(refused.to_string().contains("run a newer release"), "{refused}");
     }
 }
@@ -904,9 +918,9 @@ async fn an_address_is_refused_while_its_node_runs() {
     let seed = [node_info(1, 1).address];
     let at = |node| NodeInfo { address: node_info(node, 1).address, ..node_info(9, 1) };
     for taken in [1, 2] {
-        let refused = join(&cluster.net, &seed, None, &at(taken)).await;
+        let refused = join(&cluster.net, &seed, &at(taken)).await;
         assert!(matches!(refused, Err(JoinError::AddressTaken(_))), "{refused:?}");
     }
     cluster.stop(2).await;
-    join(&cluster.net, &seed, None, &at(2)).await.unwrap();
+    join(&cluster.net, &seed, &at(2)).await.unwrap();
 }

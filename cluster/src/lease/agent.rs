@@ -30,6 +30,7 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::Range, sync::Arc, time::D
 use crate::{
     change::{Change, Verdict},
     codec,
+    generation::Generation,
     ids::{Member, NodeId, Version},
     lease::{
         BootTime,
@@ -70,6 +71,8 @@ pub struct Outbox {
     /// Raise the incarnation on disk and then call [`Agent::reincarnate`]: the present one is over, or gets no lease
     /// any more.
     pub draw: bool,
+    /// Another node has reported this later generation of the cluster.
+    pub later_generation: Option<Generation>,
 }
 
 impl Outbox {
@@ -95,6 +98,7 @@ impl Outbox {
         self.dead.clear();
         self.elect = false;
         self.draw = false;
+        self.later_generation = None;
     }
 
     fn push(&mut self, wires: &[Wire], to: To, datagram: &Datagram) {
@@ -259,7 +263,7 @@ impl Agent {
             }
         }
         let Datagram { from, to, body } = read?;
-        if to != self.holder.me().node {
+        if to != self.holder.me().node || self.turns_away(source, from.node, &body) {
             return Ok(());
         }
         self.detector.stir();
@@ -282,8 +286,33 @@ impl Agent {
             Body::Consent(consent) => self.detector.consent(now.owed, from.node, &consent),
             Body::Ask(ask) => self.ask(from, &ask),
             Body::Refusal(about) => self.detector.refusal(&self.topology, from.node, about),
+            Body::Recovered(generation) => {
+                if generation.number > self.topology.recoveries.generation.number {
+                    self.outbox.later_generation = Some(generation);
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Whether a datagram must be ignored because its sender may belong to an earlier generation of the cluster. A
+    /// heartbeat is then answered with the current generation.
+    fn turns_away(&mut self, source: SocketAddr, from: NodeId, body: &Body) -> bool {
+        let is_ignored = match body {
+            Body::Recovered(_) => false,
+            // This node has asked for it, possibly from a new voter that its topology does not list yet.
+            Body::Answer(_) => self.topology.is_fenced(&from),
+            _ => self.topology.distrusts(&from),
+        };
+        if is_ignored && matches!(body, Body::Beat(_)) {
+            let body = Body::Recovered(self.topology.recoveries.generation);
+            self.outbox.push(
+                &self.wires,
+                To::Back(source),
+                &Datagram { from: self.holder.me(), to: from, body },
+            );
+        }
+        is_ignored
     }
 
     /// All datagrams that had arrived by `began` were received: promises are judged, and what is due is put into the

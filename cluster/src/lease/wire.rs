@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::{
     codec,
+    generation::Generation,
     ids::{ClusterId, Incarnation, Member, NodeId},
     lease::{
         BootTime,
@@ -59,6 +60,8 @@ pub enum Body {
     Probe(Probe),
     /// From a council member to the leader that probed.
     Consent(Consent),
+    /// From a recovered cluster to a node that may belong to an earlier generation, in place of an answer.
+    Recovered(Generation),
 }
 
 /// "I live; promise me a lease."
@@ -182,6 +185,7 @@ impl Wire {
             Body::Refusal(_) => 4,
             Body::Probe(_) => 5,
             Body::Consent(_) => 6,
+            Body::Recovered(_) => 16,
         };
         bytes.extend([FORMAT, kind]);
         bytes.extend(self.cluster.0);
@@ -225,6 +229,10 @@ impl Wire {
             Body::Consent(consent) => {
                 put_member(bytes, consent.about);
                 put(bytes, consent.sent.0);
+            }
+            Body::Recovered(generation) => {
+                put(bytes, generation.number);
+                put(bytes, generation.by);
             }
         }
         let mac = self.mac(&bytes[start..]);
@@ -328,6 +336,7 @@ fn read(kind: u8, fields: &mut Fields<'_>) -> Option<Datagram> {
             council: fields.stamp()?,
         }),
         6 => Body::Consent(Consent { about: fields.member()?, sent: BootTime(fields.number()?) }),
+        16 => Body::Recovered(Generation { number: fields.number()?, by: fields.number()? }),
         _ => return None,
     };
     Some(Datagram { from, to, body })

@@ -56,7 +56,8 @@ impl Cluster {
     }
 
     pub(crate) fn drain(&mut self, node: NodeId, draining: bool) {
-        self.apply(Change::Drain { node, draining });
+        // Without the check for an heir, as during an upgrade.
+        self.topology.nodes.get_mut(&node).unwrap().draining = draining;
     }
 
     pub(crate) fn announce(&mut self, node: NodeId, capacity: Capacity, default_limit: Option<MemoryLimit>) {

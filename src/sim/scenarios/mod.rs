@@ -1,3 +1,5 @@
 //! Scripted scenarios: one for each fault that was found, since the meaning of a seed changes with the code.
 
 mod clean;
+mod membership;
+mod wait;

@@ -1,0 +1,258 @@
+//! How the leader chooses a new primary for a shard that has none.
+//!
+//! It asks every living holder, in sync or not, and promotes the most advanced copy of the current history. So a write
+//! survives as long as one holder that has it answers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use ringfort_cluster::{
+    Epoch, Member, NodeId, Offset, Shard, ShardChange, ShardId, Step, Topology,
+    placement::{Placement, place},
+};
+
+use super::{
+    conductor::Conductor,
+    restoring::{Restoring, Source},
+    transport::{self, Ask},
+};
+use crate::replication::roles::{self, LogPosition};
+
+/// How long a candidate may take to report its offsets.
+const SEAL_LIMIT: Duration = Duration::from_millis(150);
+
+/// How long a shard waits for a living holder that does not report, if another copy can take over.
+const REPORT_GRACE: Duration = Duration::from_secs(1);
+
+/// What holders have reported of their copies. `None`: nothing yet, since a command runs on the shard.
+type Told = BTreeMap<(ShardId, NodeId), Option<LogPosition>>;
+
+/// A complete copy that could be promoted. The fields are in the order of their precedence, and the greatest copy is best.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    /// How much of the current history it has; `None` if it belongs to an unknown one.
+    prefix: Option<Offset>,
+    /// It is in the in-sync set, and has all that was written before the current epoch.
+    is_in_sync: bool,
+    /// It has no writes that an earlier failover has discarded.
+    is_undiverged: bool,
+    epoch: Epoch,
+    end: Offset,
+    member: Member,
+}
+
+impl Candidate {
+    fn new(shard: &Shard, member: Member, (epoch, end): (Epoch, Offset)) -> Self {
+        let is_undiverged = shard.contains(epoch, end);
+        let is_in_sync = shard.is_in_sync(member) && is_undiverged && end >= shard.began_at();
+        Self { prefix: shard.shared_prefix(epoch, end), is_in_sync, is_undiverged, epoch, end, member }
+    }
+
+    /// The next step towards making this copy the primary. `in_sync` are the candidates that are in sync.
+    fn promotion(&self, topology: &Topology, shard: &Shard, in_sync: Vec<Member>) -> Step {
+        let Self { member: to, epoch, end: at, .. } = *self;
+        assert!(
+            in_sync.is_empty() || self.is_undiverged && at >= shard.began_at(),
+            "a lagging copy was chosen"
+        );
+        if self.is_in_sync {
+            Step::Promote { to, at, in_sync }
+        } else if topology.uses_capacity() {
+            Step::PromoteCopy { to, epoch, at, in_sync }
+        } else if shard.is_in_sync(to) {
+            // Format 3 promotes such a copy only from outside the in-sync set.
+            Step::LeaveInSync(to)
+        } else {
+            Step::Promote { to, at, in_sync: Vec::new() }
+        }
+    }
+}
+
+impl Conductor {
+    /// New primaries for shards that have none.
+    pub(super) async fn promotions(&mut self, topology: &Topology, now: u64) -> Vec<ShardChange> {
+        let orphans: Vec<(ShardId, &Shard)> =
+            topology.shards().filter(|(_, shard)| shard.primary.is_none()).collect();
+        self.orphaned_since.retain(|id, _| orphans.iter().any(|(orphan, _)| orphan == id));
+        self.first_asked.retain(|(id, epoch), _| {
+            orphans.iter().any(|(orphan, shard)| (orphan, &shard.epoch) == (id, epoch))
+        });
+        if orphans.is_empty() {
+            self.restoring = Restoring::default();
+            return Vec::new();
+        }
+        let told = self.ask_holders(topology, &orphans).await;
+        let wanted = place(topology, &BTreeSet::new());
+        let patience = Duration::from_millis(topology.settings.orphan_timeout_ms.into());
+        let mut steps = Vec::new();
+        let mut lost = Vec::new();
+        for (id, shard) in orphans {
+            let holders: Vec<Member> =
+                shard.replicas.iter().filter_map(|node| topology.alive(node)).collect();
+            let has_told = |node: &NodeId| told.get(&(id, *node)).is_some_and(Option::is_some);
+            let is_busy = |member: &Member| told.get(&(id, member.node)) == Some(&None);
+            let candidates: Vec<Candidate> = holders
+                .iter()
+                .filter_map(|member| Some(Candidate::new(shard, *member, copy(&told, id, member)?)))
+                .collect();
+            let sealed: Vec<Member> =
+                candidates.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.member).collect();
+            let waited =
+                Duration::from_nanos(now - *self.first_asked.entry((id, shard.epoch)).or_insert(now));
+            // A holder that has not reported may have writes that WAIT has confirmed, and no other copy has.
+            let is_incomplete = holders.iter().any(|member| !has_told(&member.node));
+            let lacks_in_sync = sealed.is_empty()
+                && (shard.in_sync.iter().any(|member| !has_told(&member.node))
+                    || holders.iter().any(is_busy));
+            let step = match candidates.iter().max() {
+                Some(_) if is_incomplete && waited < if lacks_in_sync { patience } else { REPORT_GRACE } => {
+                    None
+                }
+                Some(best) => {
+                    if is_incomplete {
+                        tracing::warn!(shard = %id, to = %best.member,
+                            "a holder has not reported its copy in time; the shard is promoted without it");
+                    }
+                    if sealed.is_empty() {
+                        tracing::warn!(shard = %id, to = %best.member, epoch = %best.epoch, offset = %best.end,
+                            "no copy in sync is left of a shard; the most advanced one takes over");
+                    }
+                    Some(best.promotion(topology, shard, sealed))
+                }
+                // Starting empty would destroy the only copy.
+                None if lacks_in_sync => None,
+                None => {
+                    let all_known = shard.replicas.iter().all(has_told);
+                    let since = *self.orphaned_since.entry(id).or_insert(now);
+                    if all_known || Duration::from_nanos(now - since) > patience {
+                        lost.push((id, shard, since));
+                    }
+                    None
+                }
+            };
+            steps.extend(step.map(|step| ShardChange { shard: id, based_on: topology.version, step }));
+        }
+        if !lost.is_empty() {
+            steps.extend(self.begin_anew(topology, &lost, &wanted, now).await);
+        }
+        steps
+    }
+
+    /// The steps by which shards begin anew of which there is no copy in memory: on a node that has them in a snapshot, or
+    /// empty. With each shard comes since when it has no candidate.
+    async fn begin_anew(
+        &mut self,
+        topology: &Topology,
+        lost: &[(ShardId, &Shard, u64)],
+        wanted: &[Placement],
+        now: u64,
+    ) -> Vec<ShardChange> {
+        self.restoring.ask(&self.node, &self.calls, topology).await;
+        let settings = self.node.config.load();
+        self.restoring.expects_more = !settings.save.is_empty();
+        let patience = u64::from(settings.snapshot_wait) * 1_000_000_000;
+        let (mut begins, mut loads, mut empty) = (Vec::new(), BTreeMap::<_, Vec<_>>::new(), 0);
+        for (id, shard, since) in lost {
+            let on = match self.restoring.source(topology, *id, now <= since + patience) {
+                Source::Node { on, snapshot } => {
+                    loads.entry((on, snapshot)).or_default().push((*id, shard.epoch.next()));
+                    Some(on)
+                }
+                Source::Away(_) => None,
+                Source::Nothing => {
+                    empty += 1;
+                    heir(topology, shard, &wanted[usize::from(id.0)])
+                }
+            };
+            begins.extend(on.map(|on| (*id, on)));
+        }
+        if empty > 0 {
+            tracing::warn!(shards = empty, "no copy of these shards is left; they start empty");
+        }
+        self.restoring.say_what_lacks(topology, lost.iter().map(|lost| lost.0));
+        self.loading = loads.values().flatten().map(|(shard, _)| *shard).collect();
+        // A node must know what it is to load before it becomes the primary.
+        let waiting = self.restoring.prepare(&self.node, &self.calls, topology, loads).await;
+        begins.retain(|(id, _)| !waiting.contains(id));
+        let step =
+            |(shard, on)| ShardChange { shard, based_on: topology.version, step: Step::StartEmpty { on } };
+        begins.into_iter().map(step).collect()
+    }
+
+    /// Asks all living holders at the same time to seal their copies, and how far these reach.
+    async fn ask_holders(&self, topology: &Topology, orphans: &[(ShardId, &Shard)]) -> Told {
+        let mut told = Told::new();
+        let mut asks: BTreeMap<NodeId, Vec<(ShardId, Epoch)>> = BTreeMap::new();
+        for (id, shard) in orphans {
+            for member in shard.replicas.iter().filter_map(|node| topology.alive(node)) {
+                asks.entry(member.node).or_default().push((*id, shard.epoch));
+            }
+        }
+        let answers = join_all(asks.into_iter().map(|(id, ask)| async move {
+            let asked: Vec<ShardId> = ask.iter().map(|(shard, _)| *shard).collect();
+            if id == self.node.id {
+                return Some((id, asked, roles::seal(&self.node, &ask)));
+            }
+            let address = &topology.nodes.get(&id)?.info.address;
+            match self.calls.ask(Some(id), address, &Ask::Seal(ask), SEAL_LIMIT).await {
+                Ok(transport::Told::Sealed(copies)) => Some((id, asked, copies)),
+                Ok(_) => None,
+                Err(error) => {
+                    tracing::debug!(node = %id, %error, "a candidate did not tell what it has");
+                    self.calls.forget(address);
+                    None
+                }
+            }
+        }));
+        for (node, asked, copies) in answers.await.into_iter().flatten() {
+            told.extend(asked.into_iter().map(|shard| ((shard, node), None)));
+            told.extend(copies.into_iter().map(|(shard, copy)| ((shard, node), Some(copy))));
+        }
+        told
+    }
+}
+
+/// The complete copy that a member has reported.
+fn copy(told: &Told, id: ShardId, member: &Member) -> Option<(Epoch, Offset)> {
+    told.get(&(id, member.node)).copied().flatten().flatten()
+}
+
+/// The node on which a shard starts empty: where it is wanted, else any node that may hold data and is not about to stop.
+fn heir(topology: &Topology, shard: &Shard, wanted: &Placement) -> Option<Member> {
+    let stays = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| !node.leaving);
+    let preferred = wanted.primary.iter().chain(&shard.replicas).chain(&wanted.replicas);
+    let mut others = topology.nodes.values().filter(|node| node.info.weight > 0).map(|node| &node.info.id);
+    let alive = |id: &NodeId| topology.alive(id).filter(|_| stays(id));
+    preferred.clone().find_map(alive).or_else(|| others.find_map(alive))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::{info, topology};
+
+    /// The best of these copies of a shard whose third epoch began at 500. The first copy is in the in-sync set.
+    fn best(copies: &[(u64, u64)]) -> (u64, u64) {
+        let mut shard = topology().shard(ShardId(0)).clone();
+        (shard.epoch, shard.began) = (Epoch(3), vec![(Epoch(2), Offset(0)), (Epoch(3), Offset(500))]);
+        shard.in_sync = vec![info(1).member()];
+        let candidate = |(node, (epoch, end)): (u8, &(u64, u64))| {
+            Candidate::new(&shard, info(node).member(), (Epoch(*epoch), Offset(*end)))
+        };
+        let best = (1..).zip(copies).map(candidate).max().unwrap();
+        (best.epoch.0, best.end.0)
+    }
+
+    #[test]
+    fn the_copy_with_most_of_the_current_history_is_best() {
+        assert_eq!(best(&[(3, 600), (3, 700)]), (3, 700), "in sync or not");
+        assert_eq!(best(&[(3, 100), (2, 400)]), (2, 400), "a later epoch is no more data");
+        assert_eq!(best(&[(3, 510), (2, 900)]), (3, 510), "discarded writes do not count");
+        assert_eq!(best(&[(3, 100), (2, 900), (2, 500)]), (2, 500));
+        assert_eq!(best(&[(3, 100), (2, 900)]), (2, 900));
+        assert_eq!(best(&[(2, 100), (1, 900)]), (2, 100), "another history comes last");
+    }
+}
