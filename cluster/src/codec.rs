@@ -77,14 +77,16 @@ fn within<R>(format: u8, work: impl FnOnce() -> R) -> R {
 }
 
 /// How a field is written that records have since format `N`. In earlier ones it takes no bytes, and is read as its default.
-pub(crate) struct Since<const N: u8>;
+pub struct Since<const N: u8>;
 
 impl<const N: u8> Since<N> {
-    pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+    /// Writes the field if the format has it.
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
         if in_use() >= N { value.serialize(to) } else { to.serialize_unit() }
     }
 
-    pub(crate) fn deserialize<'a, T: Deserialize<'a> + Default, D: Deserializer<'a>>(
+    /// Reads the field if the format has it.
+    pub fn deserialize<'a, T: Deserialize<'a> + Default, D: Deserializer<'a>>(
         from: D,
     ) -> Result<T, D::Error> {
         if in_use() >= N { T::deserialize(from) } else { Ok(T::default()) }

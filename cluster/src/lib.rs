@@ -27,6 +27,7 @@ mod draining;
 pub mod events;
 pub mod fatal;
 pub mod generation;
+pub mod handover;
 mod history;
 pub mod host;
 pub mod ids;

@@ -57,7 +57,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "8379"
     spec:
-      # A node that stops takes some seconds. With the setting save, the last one writes its data to disk first.
+      # Covers shutdown-timeout (300 s), and with the setting save the last snapshot.
       terminationGracePeriodSeconds: 600
       # Otherwise Kubernetes sets RINGFORT_PORT to the address of the service above.
       enableServiceLinks: false

@@ -640,6 +640,7 @@ pub static DIRECTIVES: &[Directive] = &[
     fixed!("databases", "16").at(When::Never),
     fixed!("hz", "10"),
     fixed!("daemonize", "no").at(When::Never),
+    number!("shutdown-timeout", integer, shutdown_timeout, 0..=INT).of_node(),
     // Files.
     number!("snapshot-wait", integer, snapshot_wait, 0..=INT),
     Directive {

@@ -197,7 +197,6 @@ const INERT: &[(&str, Kind)] = &[
     ("set-proc-title", AtStart),
     ("shutdown-on-sigint", Text("default")),
     ("shutdown-on-sigterm", Text("default")),
-    ("shutdown-timeout", Number("10")),
     ("slave-ignore-maxmemory", Flag("yes")),
     ("slave-lazy-flush", Flag("yes")),
     ("slave-priority", Number("100")),

@@ -155,6 +155,8 @@ pub struct Settings {
     pub stop_writes_on_bgsave_error: bool,
     /// Seconds for which a shard without a copy in memory waits for the node that has it in a snapshot.
     pub snapshot_wait: u32,
+    /// Seconds for which a stopping node may hand its shards over.
+    pub shutdown_timeout: u32,
     /// What clients may leave unread.
     pub output_limits: OutputLimits,
     /// What a client may send.
@@ -264,6 +266,7 @@ impl Default for Settings {
             save: SavePoints::default(),
             stop_writes_on_bgsave_error: false,
             snapshot_wait: 30,
+            shutdown_timeout: 300,
             events: Classes::default(),
             output_limits: OutputLimits::default(),
             enable_debug_command: Allowed::No,

@@ -30,7 +30,7 @@ type Basis = (Version, BTreeSet<NodeId>, u64);
 /// The conductor of one node; it works while the node leads.
 pub struct Conductor {
     pub(super) node: Arc<Node>,
-    council: Arc<Council>,
+    pub(super) council: Arc<Council>,
     pub(super) calls: Calls,
     /// Since when each dead node is dead, as this leader saw it.
     dead_since: BTreeMap<NodeId, u64>,

@@ -13,6 +13,7 @@ mod capacity;
 pub mod conductor;
 pub mod configure;
 pub mod events;
+mod handover;
 pub mod loss;
 pub mod majority;
 mod promotion;
@@ -22,6 +23,7 @@ pub mod report;
 mod restoring;
 mod saving;
 pub mod status;
+mod stop;
 mod survey;
 pub mod transport;
 mod upgrade;
@@ -30,7 +32,6 @@ mod users;
 
 use std::{
     collections::HashMap,
-    convert::Infallible,
     io,
     net::SocketAddr,
     sync::{Arc, Mutex, atomic::Ordering},
@@ -38,8 +39,8 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, Directives, Member, MemoryLimit, NodeId, NodeInfo, NodeState, ProposeError, Refused, Shard,
-    ShardChange, ShardId, Topology, Verdict, Version,
+    Change, Directives, Member, MemoryLimit, NodeId, NodeInfo, ProposeError, Refused, ShardChange, ShardId,
+    Topology, Verdict, Version,
     council::{Council, JoinError},
     directory::Directory,
     lease::{
@@ -60,14 +61,8 @@ use crate::{
     env::names,
     node::Node,
     replication::roles,
-    runtime::{lock::lock, stopping::Stop, tasks, ticks},
+    runtime::{lock::lock, tasks, ticks},
 };
-
-/// How long a node that stops hands its shards over.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(10);
-
-/// How long it waits for the council to note that it has left.
-const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 
 /// How often the names of nodes are looked up if nothing asks for it.
 const RESOLVE: Duration = Duration::from_secs(5);
@@ -77,12 +72,6 @@ const CONDUCT: Duration = Duration::from_millis(100);
 
 /// Pause before another look at shards that were locked: a command runs on them.
 const BUSY_PAUSE: Duration = Duration::from_millis(2);
-
-/// How often a node that is about to stop looks whether anybody hears it.
-const CUT_OFF_TICK: Duration = Duration::from_millis(20);
-
-/// A node that has had no lease for this many times a lease's length is cut off from the council's majority.
-const CUT_OFF_LEASES: u64 = 2;
 
 /// Something that a client asks of the cluster as a whole.
 pub struct Command {
@@ -461,153 +450,12 @@ impl Control {
             self.drop_lost_slot_rule();
         }
     }
-
-    /// Waits until the node is told to stop, and has others take over what it serves. It may be told to go on while
-    /// that is under way. When this returns, the node is to give up its lease and then to [leave](Self::leave).
-    pub async fn serve_until_stopped(&self) {
-        let stopping = &self.node.stopping;
-        loop {
-            let stop = tokio::select! {
-                stop = stopping.asked() => stop,
-                never = self.stay() => match never {},
-            };
-            if stop == Stop::Gracefully {
-                tracing::info!("stopping: the shards are handed over first");
-                self.hand_over().await;
-            }
-            if stopping.make_certain() {
-                break;
-            }
-            tracing::info!("the stop was taken back");
-        }
-    }
-
-    /// Hands all shards over that others can serve, until there are none, it has taken too long, or the node is not to
-    /// stop in this way any more.
-    async fn hand_over(&self) {
-        let member = self.node.member();
-        let limit = tokio::time::Instant::now() + HAND_OVER_LIMIT;
-        // This goes on even if the stop is taken back: a proposal that is on its way to the council cannot be called
-        // back.
-        let told = tokio::select! {
-            told = tokio::time::timeout_at(limit, self.council.propose(Change::Leave(member))) => told,
-            () = self.cut_off() => {
-                tracing::warn!("no majority of the council hears this node; it stops without handing over");
-                return;
-            }
-        };
-        if !matches!(told, Ok(Ok(_))) {
-            tracing::warn!(?told, "the cluster could not be told that this node is about to stop");
-            return;
-        }
-        tokio::select! {
-            () = self.without_heirs(member) => {}
-            () = self.node.stopping.other_than(Stop::Gracefully) => {}
-            () = self.cut_off() => {
-                tracing::warn!("no majority of the council hears this node any more; it stops");
-            }
-            () = tokio::time::sleep_until(limit) => {
-                tracing::warn!("not all shards were handed over in time; others take them over when this node has gone");
-            }
-        }
-    }
-
-    /// Waits until no shard is left that this node serves and another one could.
-    async fn without_heirs(&self, member: Member) {
-        let mut changes = self.council.changes();
-        loop {
-            let topology = self.council.topology().load_full();
-            let has_heir = |shard: &Shard| shard.primary == Some(member) && has_heir(&topology, shard);
-            if !topology.shards.iter().any(has_heir) || changes.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Tells the cluster that this node stays, whenever the topology says that it leaves: a stop was taken back, and
-    /// the topology may show the stop late. Placement then gives the node its share of shards again. Does the same if the
-    /// topology lacks what this node has said of itself.
-    async fn stay(&self) -> Infallible {
-        let mut changes = self.council.changes();
-        loop {
-            let topology = self.council.topology().load_full();
-            let member = self.node.member();
-            let info = NodeInfo { incarnation: member.incarnation, ..self.info.clone() };
-            // While older nodes are there, the topology has no ports for TLS.
-            let is_other = |node: &ringfort_cluster::Node| {
-                node.info.member() == member && (node.leaving || !topology.is_mixed() && node.info != info)
-            };
-            if topology.nodes.get(&member.node).is_some_and(is_other) {
-                match self.council.propose(Change::Admit(info)).await {
-                    Ok(_) => tracing::info!("the cluster knows that this node stays"),
-                    Err(error) => {
-                        tracing::debug!(%error, "the cluster does not know yet that this node stays");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                }
-            } else if changes.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-
-    /// Declares this incarnation over, and hands over the leadership of the council. For a node that has retired.
-    pub async fn leave(&self) {
-        let member = self.node.member();
-        // A node that is alone has nobody to tell.
-        let is_other =
-            |node: &ringfort_cluster::Node| node.state == NodeState::Alive && node.info.id != member.node;
-        if !self.council.topology().load().nodes.values().any(is_other) {
-            return;
-        }
-        let leaving = async {
-            let left = self.council.propose(Change::End { member, by: Verdict::Itself }).await;
-            tracing::info!(ok = left.is_ok(), "this node has handed over");
-            if self.council.is_leader()
-                && let Err(error) = self.council.hand_over().await
-            {
-                tracing::debug!(%error, "the leadership was not handed over");
-            }
-        };
-        tokio::select! {
-            () = leaving => {}
-            () = self.cut_off() => {}
-            () = tokio::time::sleep(LEAVE_LIMIT) => {
-                tracing::warn!("the council did not note in time that this node has left");
-            }
-        }
-    }
-
-    /// Returns when this node has had no lease for a while: no majority of the council hears it, so nothing that it
-    /// asks for will be decided.
-    async fn cut_off(&self) {
-        let mut since = None;
-        loop {
-            tokio::time::sleep(CUT_OFF_TICK).await;
-            let now = self.node.clock.boot();
-            let lease = self.node.topology.load().settings.lease().as_nanos() as u64;
-            if self.node.lease.confirms(now) {
-                since = None;
-            } else if now - *since.get_or_insert(now) >= lease * CUT_OFF_LEASES {
-                return;
-            }
-        }
-    }
 }
 
 /// Ends the process, because the cluster does not admit this node. It has no lease, so it has nothing to hand over.
 fn stop_refused(error: &JoinError) -> ! {
     tracing::error!("the node stops: {error}");
     tasks::exit(1);
-}
-
-/// Whether a node that stays could take a shard over from its primary.
-fn has_heir(topology: &Topology, shard: &Shard) -> bool {
-    let stays = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| !node.leaving);
-    let could = |candidate: &&Member| {
-        Some(**candidate) != shard.primary && topology.is_alive(**candidate) && stays(&candidate.node)
-    };
-    shard.in_sync.iter().any(|candidate| could(&candidate))
 }
 
 /// Where the nodes of a topology receive datagrams.

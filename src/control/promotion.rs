@@ -16,7 +16,7 @@ use ringfort_cluster::{
 
 use super::{
     conductor::Conductor,
-    restoring::{Restoring, Source},
+    restoring::Restoring,
     transport::{self, Ask},
 };
 use crate::replication::roles::{self, LogPosition};
@@ -135,51 +135,8 @@ impl Conductor {
             };
             steps.extend(step.map(|step| ShardChange { shard: id, based_on: topology.version, step }));
         }
-        if !lost.is_empty() {
-            steps.extend(self.begin_anew(topology, &lost, &wanted, now).await);
-        }
-        steps
-    }
-
-    /// The steps by which shards begin anew of which there is no copy in memory: on a node that has them in a snapshot, or
-    /// empty. With each shard comes since when it has no candidate.
-    async fn begin_anew(
-        &mut self,
-        topology: &Topology,
-        lost: &[(ShardId, &Shard, u64)],
-        wanted: &[Placement],
-        now: u64,
-    ) -> Vec<ShardChange> {
-        self.restoring.ask(&self.node, &self.calls, topology).await;
-        let settings = self.node.config.load();
-        self.restoring.expects_more = !settings.save.is_empty();
-        let patience = u64::from(settings.snapshot_wait) * 1_000_000_000;
-        let (mut begins, mut loads, mut empty) = (Vec::new(), BTreeMap::<_, Vec<_>>::new(), 0);
-        for (id, shard, since) in lost {
-            let on = match self.restoring.source(topology, *id, now <= since + patience) {
-                Source::Node { on, snapshot } => {
-                    loads.entry((on, snapshot)).or_default().push((*id, shard.epoch.next()));
-                    Some(on)
-                }
-                Source::Away(_) => None,
-                Source::Nothing => {
-                    empty += 1;
-                    heir(topology, shard, &wanted[usize::from(id.0)])
-                }
-            };
-            begins.extend(on.map(|on| (*id, on)));
-        }
-        if empty > 0 {
-            tracing::warn!(shards = empty, "no copy of these shards is left; they start empty");
-        }
-        self.restoring.say_what_lacks(topology, lost.iter().map(|lost| lost.0));
-        self.loading = loads.values().flatten().map(|(shard, _)| *shard).collect();
-        // A node must know what it is to load before it becomes the primary.
-        let waiting = self.restoring.prepare(&self.node, &self.calls, topology, loads).await;
-        begins.retain(|(id, _)| !waiting.contains(id));
-        let step =
-            |(shard, on)| ShardChange { shard, based_on: topology.version, step: Step::StartEmpty { on } };
-        begins.into_iter().map(step).collect()
+        let heir = |id: ShardId| heir(topology, topology.shard(id), &wanted[usize::from(id.0)]);
+        self.restore(topology, steps, &lost, |id, member| copy(&told, id, member), heir, now).await
     }
 
     /// Asks all living holders at the same time to seal their copies, and how far these reach.

@@ -1,21 +1,24 @@
-//! Which node can load a shard from a snapshot, for the leader that finds no copy of it in memory.
+//! Finds the newest snapshot of a shard that has no primary, and no copy in memory that is at least as new.
 //!
-//! Of several snapshots, the newest one that has the shard counts. If the node with its file is not back yet, the shard
-//! waits for that node.
+//! A node that saves when it stops may have no quorum by then, so the cluster cannot record that snapshot. The topology does
+//! record the holders of each shard. A shard therefore waits for absent holders, unless the newest known section is final.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use ringfort_cluster::{Epoch, Member, NodeId, ShardId, Topology};
+use ringfort_cluster::{
+    Council, Epoch, Member, NodeId, Offset, Shard, ShardChange, ShardId, Step, Topology,
+    events::Kind,
+    handover::{receivers, stays},
+};
 
-use super::{saving, transport::Calls};
+use super::{conductor::Conductor, events, saving, transport::Calls};
 use crate::{
-    dump::manifest::Manifest,
+    dump::manifest::{self, Manifest, Position},
     node::Node,
     snapshots::{Kept, Order, Report, kept},
 };
@@ -23,25 +26,42 @@ use crate::{
 /// How long a node may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
-/// Shards with their next epochs, by the node that is to load them and the name of the snapshot.
-pub(super) type Loads = BTreeMap<(Member, String), Vec<(ShardId, Epoch)>>;
+/// How long shards wait for a node after a planned stop, unless `snapshot-wait` was set.
+const WAIT_AFTER_STOP: Duration = Duration::from_secs(600);
 
-/// What the living nodes have of snapshots. It is asked for when a shard has lost all copies, and forgotten when every
+/// A node that is declared dead within this many milliseconds of the return of a stopped node is taken to have stopped
+/// without a quorum. The council's own delay, a lease and the orphan timeout, comes on top.
+const RESTART_WINDOW_MS: u64 = 10_000;
+
+/// Shards with their next epochs, by the node that is to load them and the name of the snapshot.
+type Loads = BTreeMap<(Member, String), Vec<(ShardId, Epoch)>>;
+
+/// What the living nodes have of snapshots. It is asked for when a shard has no copy in sync, and forgotten when every
 /// shard has a primary.
 #[derive(Default)]
 pub(super) struct Restoring {
     known: BTreeMap<Member, Vec<Kept>>,
+    /// The epochs of the shards that had no primary when `known` was collected.
+    known_for: BTreeMap<ShardId, Epoch>,
     /// The snapshots that any node keeps, by name.
     manifests: BTreeMap<String, Manifest>,
     /// Whether nodes save what they have when they are stopped.
-    pub(super) expects_more: bool,
-    /// For how many shards each absent node was said to be needed.
+    saves_at_stop: bool,
+    /// The nodes whose stop was planned, and which may have saved.
+    stopped: BTreeSet<NodeId>,
+    /// How long shards wait for an absent node.
+    wait: Duration,
+    /// How long they wait for a node in `stopped`.
+    wait_after_stop: Duration,
+    /// For how many shards each absent node was logged to be needed.
     said: BTreeMap<NodeId, usize>,
+    /// The nodes for which an event says that the wait is over.
+    overdue: BTreeSet<NodeId>,
 }
 
 /// Where a shard can come from.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Source {
+enum Source {
     /// This node has it in this snapshot.
     Node {
         /// The node.
@@ -49,23 +69,39 @@ pub(super) enum Source {
         /// The name of the snapshot.
         snapshot: String,
     },
-    /// This node has it, and is not there, or has not said yet what it has.
+    /// This node may have the newest snapshot, and is absent or has not answered yet.
     Away(NodeId),
-    /// No snapshot has it.
+    /// No snapshot has it, or none is newer than the copy in memory.
     Nothing,
+}
+
+/// A shard for which a snapshot may be the best source.
+struct Orphan {
+    id: ShardId,
+    /// The position of the best copy in memory, and the step that promotes it.
+    copy: Option<(Position, Step)>,
+    /// How long it has been without a primary.
+    waited: Duration,
 }
 
 /// For how many shards each absent node is needed, as far as the snapshots on this node's disk tell.
 pub(super) fn awaited(node: &Node, topology: &Topology) -> BTreeMap<NodeId, usize> {
-    let lost: Vec<ShardId> =
-        topology.shards().filter(|(_, shard)| shard.primary.is_none()).map(|(id, _)| id).collect();
-    if lost.is_empty() {
-        return BTreeMap::new();
+    let mut awaited = BTreeMap::new();
+    let mut orphans = topology.shards().filter(|(_, shard)| shard.primary.is_none()).peekable();
+    if orphans.peek().is_none() {
+        return awaited;
     }
     let mut restoring = Restoring::default();
+    restoring.configure(node, topology);
+    restoring.known.extend(topology.nodes.keys().filter_map(|id| Some((topology.alive(id)?, Vec::new()))));
     restoring.note(node.member(), kept::list(node));
-    let mut awaited = restoring.needed(topology, lost.into_iter());
-    awaited.retain(|id, _| topology.alive(id).is_none());
+    for (id, _) in orphans {
+        if let Source::Away(node) = restoring.source(topology, id, None, Duration::ZERO)
+            && topology.alive(&node).is_none()
+        {
+            *awaited.entry(node).or_default() += 1;
+        }
+    }
     awaited
 }
 
@@ -81,11 +117,148 @@ async fn ask(
     tokio::time::timeout(ANSWER_LIMIT, answer).await.unwrap_or_else(|_| Err("it takes long to answer".into()))
 }
 
+/// The nodes whose stop was planned, without those that have reported that they saved nothing.
+///
+/// The last nodes of a cluster stop without a quorum and cannot announce it. They are declared dead when the others return.
+fn stopped_nodes(topology: &Topology) -> BTreeSet<NodeId> {
+    let (mut stopping, mut unsaved) = (BTreeSet::new(), BTreeSet::new());
+    let (mut returns, mut lost_at) = (Vec::new(), BTreeMap::new());
+    for event in topology.events.after(0) {
+        let Some(node) = event.node else { continue };
+        match event.kind {
+            Kind::Stopping => {
+                stopping.insert(node);
+                unsaved.remove(&node);
+            }
+            Kind::DataLost if stopping.contains(&node) => _ = unsaved.insert(node),
+            Kind::Lost => _ = lost_at.insert(node, event.wall_ms),
+            Kind::Returned => {
+                returns.extend(stopping.remove(&node).then_some(event.wall_ms));
+                lost_at.remove(&node);
+                unsaved.remove(&node);
+            }
+            _ => {}
+        }
+    }
+    let settings = &topology.settings;
+    let window = RESTART_WINDOW_MS + u64::from(settings.orphan_timeout_ms) + u64::from(settings.lease_ms);
+    let was_last = |id: &NodeId| {
+        let is_near = |lost: &u64| returns.iter().any(|at| at.abs_diff(*lost) <= window);
+        topology.alive(id).is_none() && lost_at.get(id).is_some_and(is_near)
+    };
+    let stopped = topology.nodes.iter().filter(|(id, node)| node.leaving || was_last(id));
+    stopped.map(|(id, _)| *id).filter(|id| !unsaved.contains(id)).collect()
+}
+
+/// A node's address for clients.
+fn address(topology: &Topology, node: &NodeId) -> String {
+    let address = topology.nodes.get(node).map(|node| &node.info.address);
+    address.map_or_else(|| node.to_string(), |address| format!("{}:{}", address.host, address.client_port))
+}
+
+impl Conductor {
+    /// Weighs `promotions` against snapshots, and adds steps for the `lost` shards, which have had no copy in memory since
+    /// the given time. Returns the steps to propose.
+    ///
+    /// `copy` gives the epoch and offset that a holder has reported, and `heir` the node on which a shard starts empty.
+    pub(super) async fn restore(
+        &mut self,
+        topology: &Topology,
+        promotions: Vec<ShardChange>,
+        lost: &[(ShardId, &Shard, u64)],
+        copy: impl Fn(ShardId, &Member) -> Option<(Epoch, Offset)>,
+        heir: impl Fn(ShardId) -> Option<Member>,
+        now: u64,
+    ) -> Vec<ShardChange> {
+        let waited = |since: u64| Duration::from_nanos(now.saturating_sub(since));
+        let orphan =
+            |(id, _, since): &(ShardId, &Shard, u64)| Orphan { id: *id, copy: None, waited: waited(*since) };
+        let mut orphans: Vec<Orphan> = lost.iter().map(orphan).collect();
+        let mut steps = Vec::new();
+        let all_stop = receivers(topology).next().is_none();
+        for change in promotions {
+            let (id, shard) = (change.shard, topology.shard(change.shard));
+            let (Step::Promote { to, .. } | Step::PromoteCopy { to, .. }) = change.step else {
+                steps.push(change);
+                continue;
+            };
+            // A new epoch on a node that is about to exit would outrank the last snapshot of the old primary.
+            if all_stop && !stays(topology, &to.node) {
+                continue;
+            }
+            let position = copy(id, &to).map(|(epoch, offset)| Position::of_copy(shard, epoch, offset));
+            let is_stale = !shard.is_in_sync(to) || matches!(change.step, Step::PromoteCopy { .. });
+            match position.filter(|at| is_stale || self.node.snapshots.is_ahead_of(id, *at)) {
+                Some(position) => {
+                    let waited = waited(*self.orphaned_since.entry(id).or_insert(now));
+                    orphans.push(Orphan { id, copy: Some((position, change.step)), waited });
+                }
+                None => steps.push(change),
+            }
+        }
+        // A clean failover waits for no disk. The other shards follow in the next turn.
+        if !steps.is_empty() || orphans.is_empty() {
+            return steps;
+        }
+        self.restoring.configure(&self.node, topology);
+        self.restoring.ask(&self.node, &self.calls, topology, &orphans).await;
+        self.restoring.report(&self.council, topology, &orphans);
+        let (mut loads, mut empty) = (Loads::new(), 0);
+        for Orphan { id, copy, waited } in orphans {
+            let step = match self.restoring.source(topology, id, copy.as_ref().map(|copy| copy.0), waited) {
+                Source::Node { on, snapshot } => {
+                    loads.entry((on, snapshot)).or_default().push((id, topology.shard(id).epoch.next()));
+                    Some(Step::StartEmpty { on })
+                }
+                Source::Away(_) => None,
+                Source::Nothing => copy.map(|copy| copy.1).or_else(|| {
+                    let on = heir(id)?;
+                    empty += 1;
+                    Some(Step::StartEmpty { on })
+                }),
+            };
+            steps.extend(step.map(|step| ShardChange { shard: id, based_on: topology.version, step }));
+        }
+        if empty > 0 {
+            tracing::warn!(shards = empty, "no copy of these shards is left; they start empty");
+        }
+        self.loading = loads.values().flatten().map(|(shard, _)| *shard).collect();
+        // A node must know what it is to load before it becomes the primary.
+        let waiting = self.restoring.prepare(&self.node, &self.calls, topology, loads).await;
+        steps.retain(|change| !waiting.contains(&change.shard));
+        steps
+    }
+}
+
 impl Restoring {
-    /// Asks the living nodes that have not told yet which snapshots they keep.
-    pub(super) async fn ask(&mut self, node: &Arc<Node>, calls: &Calls, topology: &Topology) {
-        let members = topology.nodes.values().map(|known| known.info.member());
-        let silent = members.filter(|member| topology.is_alive(*member) && !self.known.contains_key(member));
+    fn configure(&mut self, node: &Node, topology: &Topology) {
+        const WAIT: &str = "snapshot-wait";
+        let settings = node.config.load();
+        let is_set = settings.given.contains(&WAIT) || topology.directives.0.contains_key(WAIT);
+        self.saves_at_stop = !settings.save.is_empty();
+        self.stopped = stopped_nodes(topology);
+        self.wait = Duration::from_secs(settings.snapshot_wait.into());
+        self.wait_after_stop = if self.saves_at_stop && !is_set { WAIT_AFTER_STOP } else { self.wait };
+    }
+
+    /// Asks the living nodes that have not answered yet which snapshots they keep.
+    async fn ask(&mut self, node: &Arc<Node>, calls: &Calls, topology: &Topology, orphans: &[Orphan]) {
+        for orphan in orphans {
+            // The shard may have been saved since the nodes answered.
+            let epoch = topology.shard(orphan.id).epoch;
+            if self.known_for.insert(orphan.id, epoch) != Some(epoch) {
+                self.known.clear();
+            }
+        }
+        // In a cluster without snapshots, an unreachable node that holds nothing must not delay the promotion of a copy.
+        let asks_all = !self.manifests.is_empty() || orphans.iter().any(|orphan| orphan.copy.is_none());
+        let is_needed = |id: &&NodeId| {
+            asks_all
+                || **id == node.id
+                || orphans.iter().any(|orphan| topology.shard(orphan.id).is_held_by(id))
+        };
+        let members = topology.nodes.keys().filter(is_needed).filter_map(|id| topology.alive(id));
+        let silent = members.filter(|member| !self.known.contains_key(member));
         let asked =
             silent.map(async |member| (member, ask(node, calls, topology, member, Order::List).await));
         for (member, report) in join_all(asked).await {
@@ -102,66 +275,88 @@ impl Restoring {
         self.known.insert(member, kept);
     }
 
-    /// Where a shard can come from. If it `waits`, the newest snapshot counts, also if the node that has it is not there;
-    /// otherwise the newest one that a node has now.
-    pub(super) fn source(&self, topology: &Topology, shard: ShardId, waits: bool) -> Source {
-        let is_silent =
-            |id: &NodeId| topology.alive(id).is_none_or(|member| !self.known.contains_key(&member));
-        let mut manifests: Vec<&Manifest> = self.manifests.values().collect();
-        manifests.sort_unstable_by_key(|manifest| Reverse(manifest.place()));
-        for manifest in manifests {
-            let Some((file, _)) = manifest.find(shard.0) else { continue };
-            let has = |kept: &Kept| kept.manifest.id == manifest.id && kept.files.contains(&file.name);
-            let owner = file.node.parse::<NodeId>().ok().filter(|owner| topology.nodes.contains_key(owner));
-            let alive = |(member, _): &(&Member, &Vec<Kept>)| topology.is_alive(**member);
-            let mut holders = self.known.iter().filter(alive).filter(|(_, kept)| kept.iter().any(has));
-            // An operator may have given the file to another node. The one that wrote it comes first.
-            let first =
-                holders.clone().find(|(member, _)| Some(member.node) == owner).or_else(|| holders.next());
-            if let Some((on, _)) = first {
-                return Source::Node { on: *on, snapshot: manifest.id.clone() };
+    /// The snapshots of a node that can load them. A stopping node cannot, and may still save a newer one.
+    fn kept_by(&self, topology: &Topology, node: &NodeId) -> Option<(Member, &[Kept])> {
+        let member = topology.alive(node).filter(|_| stays(topology, node))?;
+        Some((member, self.known.get(&member)?))
+    }
+
+    /// Where a shard comes from that has `waited` so long for absent nodes. Only snapshots that are newer than its `copy` in
+    /// memory count.
+    fn source(&self, topology: &Topology, id: ShardId, copy: Option<Position>, waited: Duration) -> Source {
+        let shard = topology.shard(id);
+        let is_awaited = |node: &NodeId| {
+            let wait = if self.stopped.contains(node) { self.wait_after_stop } else { self.wait };
+            waited <= wait && topology.nodes.contains_key(node) && self.kept_by(topology, node).is_none()
+        };
+        let mut best = Source::Nothing;
+        for (manifest, file, section) in manifest::newest_first(self.manifests.values(), id.0) {
+            if copy.is_some() && section.position <= copy {
+                break;
             }
-            if let Some(owner) = owner.filter(|owner| waits && is_silent(owner)) {
+            let has = |kept: &Kept| kept.manifest.id == manifest.id && kept.files.contains(&file.name);
+            let owner = file.node.parse::<NodeId>().ok();
+            // An operator may have given the file to another node. The one that wrote it comes first.
+            let mut lists =
+                owner.iter().chain(topology.nodes.keys()).filter_map(|id| self.kept_by(topology, id));
+            if let Some((on, _)) = lists.find(|(_, kept)| kept.iter().any(has)) {
+                best = Source::Node { on, snapshot: manifest.id.clone() };
+                if section.is_final && section.position.is_some_and(|at| at.epoch == shard.epoch) {
+                    return best;
+                }
+                break;
+            }
+            if let Some(owner) = owner.filter(is_awaited) {
                 return Source::Away(owner);
             }
             // The file is gone, or the snapshot was never completed there. An older one may have the shard.
         }
-        // A node that was stopped has saved what it had, and no other node may know of that.
-        let holders = topology.shard(shard).replicas.iter();
-        let mut may_have = holders.filter(|id| {
-            is_silent(id) && (topology.alive(id).is_some() || self.expects_more || !self.manifests.is_empty())
-        });
-        may_have.next().filter(|_| waits).map_or(Source::Nothing, |id| Source::Away(*id))
+        let uses_snapshots = self.saves_at_stop || !self.manifests.is_empty();
+        // The last primary is the last of the holders.
+        let last_primary = shard.replicas.last();
+        let may_have_newer = |node: &&NodeId| match copy {
+            // A copy does not wait for a node that has crashed.
+            Some(_) if stays(topology, node) => uses_snapshots,
+            Some(_) => {
+                let has_saved = topology.alive(node).is_none() && self.stopped.contains(node);
+                self.saves_at_stop && has_saved && Some(*node) == last_primary
+            }
+            None if self.saves_at_stop || stays(topology, node) => true,
+            None => uses_snapshots && (best == Source::Nothing || self.stopped.contains(node)),
+        };
+        let awaited =
+            shard.replicas.iter().rev().filter(may_have_newer).find(|node| is_awaited(node)).copied();
+        awaited.map_or(best, Source::Away)
     }
 
-    /// For how many of these shards each absent node is needed.
-    fn needed(&self, topology: &Topology, lost: impl Iterator<Item = ShardId>) -> BTreeMap<NodeId, usize> {
-        let mut needed = BTreeMap::new();
-        for shard in lost {
-            if let Source::Away(node) = self.source(topology, shard, true) {
-                *needed.entry(node).or_insert(0) += 1;
+    /// Logs for how many shards each absent node is needed, and adds an event for a node whose time is up.
+    fn report(&mut self, council: &Arc<Council>, topology: &Topology, orphans: &[Orphan]) {
+        let (mut needed, mut overdue) = (BTreeMap::<NodeId, usize>::new(), BTreeMap::<NodeId, usize>::new());
+        for Orphan { id, copy, waited } in orphans {
+            let source = |waited| self.source(topology, *id, copy.as_ref().map(|copy| copy.0), waited);
+            if let Source::Away(node) = source(*waited) {
+                *needed.entry(node).or_default() += 1;
+            } else if let Source::Away(node) = source(Duration::ZERO) {
+                *overdue.entry(node).or_default() += 1;
             }
         }
-        needed
-    }
-
-    /// Logs for how many shards each absent node is needed, when that has changed.
-    pub(super) fn say_what_lacks(&mut self, topology: &Topology, lost: impl Iterator<Item = ShardId>) {
-        let needed = self.needed(topology, lost);
         for (node, shards) in needed.iter().filter(|(node, shards)| self.said.get(node) != Some(shards)) {
-            let address = topology.nodes.get(node).map(|node| &node.info.address);
-            let address = address.map(|address| format!("{}:{}", address.host, address.client_port));
-            tracing::warn!(
-                node = address,
-                shards,
-                "these shards are in a snapshot on a node that is not back yet"
-            );
+            let node = address(topology, node);
+            tracing::warn!(node, shards, "these shards are in a snapshot on a node that is not back yet");
         }
         self.said = needed;
+        for (node, shards) in overdue.into_iter().filter(|(node, _)| self.overdue.insert(*node)) {
+            let text = format!(
+                "{} did not return in time and may have the newest snapshot of {shards} shards; they start from older \
+                 data, or empty",
+                address(topology, &node)
+            );
+            events::note(council, Kind::DataLost, None, text);
+        }
     }
 
     /// Tells nodes what they are to load. Returns the shards of which a node could not be told: they have to wait.
-    pub(super) async fn prepare(
+    async fn prepare(
         &mut self,
         node: &Arc<Node>,
         calls: &Calls,
@@ -188,7 +383,7 @@ impl Restoring {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_cluster::{Change, Verdict};
+    use ringfort_cluster::{Change, Offset, Verdict};
 
     use super::*;
     use crate::{
@@ -200,7 +395,7 @@ mod tests {
     fn manifest(id: &str, shards: &[(u8, u16)]) -> Manifest {
         let file = |(node, shard): &(u8, u16)| {
             let node = info(*node).id.to_string();
-            let section = Section { shard: *shard, keys: 1, offset: 9, length: 1, checksum: "0".into() };
+            let section = Section { shard: *shard, ..Section::default() };
             SavedFile { name: format!("{node}.rdb"), node, bytes: 20, sections: vec![section] }
         };
         Manifest {
@@ -230,7 +425,7 @@ mod tests {
         let mut restoring = Restoring::default();
         restoring.note(me, vec![own(&before, 1), own(&after, 1)]);
         let newest = Source::Node { on: me, snapshot: "1".into() };
-        assert_eq!(restoring.source(&topology, ShardId(0), true), newest);
+        assert_eq!(restoring.source(&topology, ShardId(0), None, Duration::ZERO), newest);
     }
 
     #[test]
@@ -243,7 +438,7 @@ mod tests {
         let on = |on, snapshot: &str| Source::Node { on, snapshot: snapshot.into() };
         restoring.note(first, vec![own(&old, 1), own(&new, 1)]);
         let find = |restoring: &Restoring, topology: &Topology| {
-            [0, 1, 2].map(|shard| restoring.source(topology, ShardId(shard), true))
+            [0, 1, 2].map(|shard| restoring.source(topology, ShardId(shard), None, Duration::ZERO))
         };
         assert_eq!(
             find(&restoring, &topology),
@@ -260,5 +455,33 @@ mod tests {
         restoring.note(first, vec![own(&new, 1)]);
         topology.apply(&Change::Remove(second.node)).unwrap();
         assert_eq!(find(&restoring, &topology)[1], Source::Nothing, "the second node never comes back");
+    }
+
+    #[test]
+    fn the_log_position_decides_and_only_a_final_section_ends_the_wait_for_other_holders() {
+        let mut topology = topology();
+        topology.apply(&Change::Admit(info(2))).unwrap();
+        let (first, second) = (info(1).member(), info(2).member());
+        topology.shards[0].replicas.push(second.node);
+        topology.apply(&Change::End { member: second, by: Verdict::Itself }).unwrap();
+        let at = |offset| Some(Position { epoch: Epoch(1), offset: Offset(offset) });
+        let saved = |id, offset, is_final| {
+            let mut manifest = manifest(id, &[(1, 0)]);
+            let section = &mut manifest.files[0].sections[0];
+            (section.position, section.is_final) = (at(offset), is_final);
+            own(&manifest, 1)
+        };
+        let wait = Duration::from_secs(30);
+        let mut restoring = Restoring { saves_at_stop: true, wait, ..Restoring::default() };
+        let on = |snapshot: &str| Source::Node { on: first, snapshot: snapshot.into() };
+        restoring.note(first, vec![saved("1", 90, false), saved("2", 50, false)]);
+        let source =
+            |restoring: &Restoring, copy, waited| restoring.source(&topology, ShardId(0), copy, waited);
+        assert_eq!(source(&restoring, None, wait / 2), Source::Away(second.node));
+        assert_eq!(source(&restoring, None, wait * 2), on("1"));
+        assert_eq!(source(&restoring, at(89), Duration::ZERO), on("1"));
+        assert_eq!(source(&restoring, at(90), Duration::ZERO), Source::Nothing);
+        restoring.note(first, vec![saved("3", 95, true)]);
+        assert_eq!(source(&restoring, None, Duration::ZERO), on("3"));
     }
 }

@@ -12,20 +12,20 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use ringfort_cluster::{Member, ProposeError, ShardId, Topology, events::Kind};
+use ringfort_cluster::{Member, ProposeError, ShardId, Topology, codec, events::Kind};
 use tokio::time::Instant;
 
 use super::{
-    Control, events, has_heir,
+    Control, events,
     transport::{Ask, Calls, Told},
 };
 use crate::{
     dump::manifest::{FORMAT, Manifest, SavedFile},
     node::{
         Node,
-        snapshots::{BUSY, Outcome, Save},
+        snapshots::{Outcome, Save},
     },
-    runtime::{lock::lock, tasks},
+    runtime::tasks,
     snapshots::{self, Order, Report},
 };
 
@@ -43,6 +43,9 @@ const POINTS_TICK: Duration = Duration::from_secs(1);
 
 /// Pause after a save that has failed, before one is begun unasked.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// The event for a snapshot of one node.
+const SAVED_ALONE: &str = "has saved what no other node takes over";
 
 /// Does what is asked of this node, off the control thread, since that may wait for the disk.
 pub(super) async fn answer(node: &Arc<Node>, order: Order) -> Report {
@@ -64,7 +67,11 @@ pub(super) async fn ask(
     }
     let known = topology.nodes.get(&to.node).ok_or("the node was removed")?;
     let address = &known.info.address;
+    let order = if topology.is_upgrading() { order } else { Order::Versioned(snapshots::encode(&order)) };
     match calls.ask(Some(to.node), address, &Ask::Snapshot(order), ANSWER_LIMIT).await {
+        Ok(Told::Snapshot(Report::Versioned(bytes))) => {
+            codec::decode(&bytes).map_err(|error| error.to_string())
+        }
         Ok(Told::Snapshot(report)) => Ok(report),
         Ok(_) => Err("it has answered another question".into()),
         Err(error) => Err(format!("it does not answer: {error}")),
@@ -160,7 +167,7 @@ impl Control {
                 let text = format!("a snapshot of all data was saved in {:.1} s", took.as_secs_f64());
                 events::note(&self.council, Kind::Snapshot, None, text);
             }
-            Ok(()) => self.note_about_self(Kind::Snapshot, "has saved what no other node takes over"),
+            Ok(()) => self.note_about_self(Kind::Snapshot, SAVED_ALONE),
             Err(why) => {
                 let text = format!("a snapshot could not be saved, and the one before is kept: {why}");
                 events::note(&self.council, Kind::SnapshotFailed, None, text);
@@ -203,36 +210,52 @@ impl Control {
         }
     }
 
-    /// Saves what no other node takes over, if that is wanted. For a node that has retired, and is about to leave.
-    pub async fn save_rest(self: &Arc<Self>) {
-        let wanted = *lock(&self.node.snapshots.saves_at_end);
-        if !wanted.unwrap_or_else(|| !self.node.config.load().save.is_empty()) {
-            return;
+    /// Saves these shards on this node alone, for a node that has retired. It needs no quorum and does not look at the
+    /// topology, which may change meanwhile.
+    pub(super) async fn save_last(&self, shards: Vec<ShardId>) -> Outcome {
+        if shards.is_empty() {
+            return Ok(());
         }
-        let me = self.node.member();
-        let topology = self.council.topology().load_full();
-        // Without a majority, nobody takes anything over.
-        let has_majority = self.node.majority.lost_since().is_none();
-        let is_taken =
-            |shard: &ringfort_cluster::Shard| shard.primary != Some(me) || has_heir(&topology, shard);
-        if has_majority && topology.shards.iter().all(is_taken) {
-            return;
+        let failed = |why| format!("the last snapshot could not be saved: {why}");
+        let (node, time) = (Arc::clone(&self.node), self.node.clock.wall_ms());
+        let begun = tasks::blocking(move || snapshots::saving::begin_last(&node, shards)).await;
+        let id = begun.flatten().map_err(|error| failed(error.to_string()))?;
+        if let Err(why) = self.finish_last(&id, time).await {
+            answer(&self.node, Order::Drop { id, why: why.clone() }).await;
+            return Err(failed(why));
         }
-        let mut waits = false;
-        loop {
-            match self.save(false, true).await {
-                // That one ends, be it because other nodes have stopped.
-                Err(why) if why.ends_with(BUSY) => {
-                    if !std::mem::replace(&mut waits, true) {
-                        tracing::info!(
-                            "another save goes on; this node saves what it has when that has ended"
-                        );
-                    }
-                    tokio::time::sleep(LOOK).await;
-                }
-                Err(why) => return tracing::error!(why, "what this node has could not be saved"),
-                Ok(_) => return tracing::info!("what this node has is saved"),
+        answer(&self.node, Order::RemoveOlder(id)).await;
+        tracing::info!("what this node has is saved");
+        self.note_before_exit(Kind::Snapshot, SAVED_ALONE).await;
+        Ok(())
+    }
+
+    /// Waits for the file of the last save, and writes its manifest.
+    async fn finish_last(&self, id: &str, time: u64) -> Outcome {
+        let file = loop {
+            match answer(&self.node, Order::Finish(id.into())).await {
+                Report::Saving { .. } => tokio::time::sleep(LOOK).await,
+                Report::Saved(file) => break file,
+                other => return Err(complaint(Ok(other))),
             }
+        };
+        match answer(&self.node, Order::Keep(self.manifest(id, time, vec![file]))).await {
+            Report::Done => Ok(()),
+            other => Err(complaint(Ok(other))),
+        }
+    }
+
+    fn manifest(&self, id: &str, time: u64, files: Vec<SavedFile>) -> Manifest {
+        let topology = self.node.topology.load();
+        Manifest {
+            format: FORMAT,
+            id: id.into(),
+            time,
+            cluster: topology.cluster.to_string(),
+            topology: topology.version.0,
+            slot_rule: topology.slot_rule.in_force.clone(),
+            shards: topology.settings.shards,
+            files,
         }
     }
 
@@ -240,17 +263,7 @@ impl Control {
         let time = self.node.clock.wall_ms();
         let writers = self.write_shards(save).await?;
         let files = self.finish_files(save, &writers).await?;
-        let topology = self.node.topology.load_full();
-        let manifest = Manifest {
-            format: FORMAT,
-            id: save.id.clone(),
-            time,
-            cluster: topology.cluster.to_string(),
-            topology: topology.version.0,
-            slot_rule: topology.slot_rule.in_force.clone(),
-            shards: topology.settings.shards,
-            files,
-        };
+        let manifest = self.manifest(&save.id, time, files);
         let reports = self.ask_all(save, || Order::Keep(manifest.clone())).await;
         let mut keeping = BTreeSet::new();
         for (member, report) in reports {

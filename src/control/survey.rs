@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use ringfort_cluster::{
-    Council, NodeId, ShardId, Topology,
+    Council, NodeId, NodeState, ShardId, Topology,
     events::Kind,
     room::{Held, Shortfall, Space},
 };
@@ -60,6 +60,10 @@ struct Shared {
 pub(super) fn space(node: &Node) -> Space {
     let (settings, store) = (node.config.load(), &node.store);
     let gauge = node.memory.gauge(store, &settings);
+    // A stopping node saves the shards that do not fit elsewhere, so no key is evicted to make room for them.
+    let is_stopping = |node: &ringfort_cluster::Node| node.leaving && node.state == NodeState::Alive;
+    let keeps_all = !settings.save.is_empty() && node.topology.load().nodes.values().any(is_stopping);
+    let policy = if keeps_all { Policy::NoEviction } else { settings.policy };
     let mut evictable = 0;
     let held = |id| {
         let bytes = store.used_by(id) as u64;
@@ -67,7 +71,7 @@ pub(super) fn space(node: &Node) -> Space {
         let (is_complete, dated_bytes) = store
             .try_lock(id)
             .map_or((bytes > 0, 0), |shard| (shard.core.role != Role::Absent, shard.dated_bytes()));
-        let kept = match settings.policy {
+        let kept = match policy {
             Policy::NoEviction => bytes,
             policy if policy.is_volatile() => bytes.saturating_sub(dated_bytes),
             _ => 0,
@@ -137,7 +141,8 @@ impl Survey {
     }
 }
 
-async fn ask(node: &Node, calls: &Calls, topology: &Topology, id: NodeId) -> Option<Space> {
+/// Asks a node for its memory.
+pub(super) async fn ask(node: &Node, calls: &Calls, topology: &Topology, id: NodeId) -> Option<Space> {
     if id == node.id {
         return Some(space(node));
     }

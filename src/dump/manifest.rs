@@ -4,11 +4,14 @@
 //! write the same manifest, so their directories can be copied into one. `docs/architecture/snapshots.md` has the format.
 
 use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
     fs::File,
     io::{self, BufReader, Read, Seek, SeekFrom},
     path::Path,
 };
 
+use ringfort_cluster::{Epoch, Offset, Shard, codec::Since};
 use serde::{Deserialize, Serialize};
 
 use super::rdb::{self, Reader};
@@ -54,7 +57,7 @@ pub struct SavedFile {
 }
 
 /// A shard in a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Section {
     /// The number of the shard.
     pub shard: u16,
@@ -66,6 +69,63 @@ pub struct Section {
     pub length: u64,
     /// The checksum of the RDB file that consists of this section alone, in 16 hexadecimal digits.
     pub checksum: String,
+    /// How much of the shard's history it has. `None` if it was saved by an earlier release, or during an upgrade.
+    #[serde(default, with = "Since::<4>")]
+    pub position: Option<Position>,
+    /// Whether the primary saved it after its last write, so that no copy has more of that epoch.
+    #[serde(default, with = "Since::<4>")]
+    pub is_final: bool,
+}
+
+/// A point in the history of a shard. Later points are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    /// The epoch.
+    pub epoch: Epoch,
+    /// The end of the shard's log.
+    pub offset: Offset,
+}
+
+impl Position {
+    /// The position of a copy that follows `epoch` and has the log up to `offset`.
+    ///
+    /// A replica follows a new epoch before it has caught up with the previous one, and may have all of an epoch before it
+    /// follows the next. So the offset decides which epoch counts.
+    pub fn of_copy(shard: &Shard, epoch: Epoch, offset: Offset) -> Self {
+        let is_on_history = shard
+            .began
+            .iter()
+            .position(|began| began.0 == epoch)
+            .is_some_and(|index| shard.began.get(index + 1).is_none_or(|next| offset <= next.1));
+        let reached = shard.began.iter().rev().find(|began| began.1 <= offset).filter(|_| is_on_history);
+        Self { epoch: reached.map_or(epoch, |began| began.0), offset }
+    }
+}
+
+/// The sections that these snapshots have of a shard, newest first.
+///
+/// The log position decides. Sections without one are from before the others, and are ordered by [`Manifest::place`].
+pub fn newest_first<'a>(
+    manifests: impl IntoIterator<Item = &'a Manifest>,
+    shard: u16,
+) -> Vec<(&'a Manifest, &'a SavedFile, &'a Section)> {
+    let find = |manifest: &'a Manifest| manifest.find(shard).map(|(file, section)| (manifest, file, section));
+    let mut found: Vec<_> = manifests.into_iter().filter_map(find).collect();
+    found.sort_by_key(|&(manifest, _, section)| Reverse((section.position, manifest.place())));
+    found
+}
+
+/// For each shard, the name of the snapshot that has its newest section, in the order of [`newest_first`].
+pub fn newest_of_shards<'a>(manifests: impl IntoIterator<Item = &'a Manifest>) -> BTreeMap<u16, &'a str> {
+    let mut newest = BTreeMap::new();
+    for manifest in manifests {
+        for section in manifest.sections() {
+            let rank = (section.position, manifest.place());
+            let best = newest.entry(section.shard).or_insert(rank);
+            *best = rank.max(*best);
+        }
+    }
+    newest.into_iter().map(|(shard, (_, (_, id)))| (shard, id)).collect()
 }
 
 /// The part of a manifest that every format has.
@@ -121,9 +181,9 @@ impl Manifest {
         self.files.iter().find_map(|file| Some((file, &file.sections[section(file)?])))
     }
 
-    /// The shards that it has.
-    pub fn shards_in_it(&self) -> impl Iterator<Item = u16> {
-        self.files.iter().flat_map(|file| &file.sections).map(|section| section.shard)
+    /// The sections of all its files.
+    pub fn sections(&self) -> impl Iterator<Item = &Section> {
+        self.files.iter().flat_map(|file| &file.sections)
     }
 }
 
@@ -142,11 +202,19 @@ impl Section {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_cluster::codec;
+
     use super::*;
 
     fn manifest(id: &str, shards: &[u16]) -> Manifest {
-        let section =
-            |shard: &u16| Section { shard: *shard, keys: 1, offset: 9, length: 5, checksum: "00ff".into() };
+        let section = |shard: &u16| Section {
+            shard: *shard,
+            keys: 1,
+            offset: 9,
+            length: 5,
+            checksum: "00ff".into(),
+            ..Section::default()
+        };
         let sections = shards.iter().map(section).collect();
         let file = SavedFile { node: "01".into(), name: "01.rdb".into(), bytes: 20, sections };
         let (cluster, slot_rule) = ("02".into(), String::new());
@@ -160,6 +228,24 @@ mod tests {
         assert_eq!(Manifest::parse(&written.text()).unwrap(), written);
         assert_eq!(written.find(2).unwrap().1.shard, 2);
         assert!(written.find(1).is_none());
+    }
+
+    #[test]
+    fn log_positions_are_left_out_of_the_messages_of_earlier_releases() {
+        let position = Some(Position { epoch: Epoch(3), offset: Offset(90) });
+        let section = Section { position, is_final: true, ..Section::default() };
+        assert_eq!(codec::encode_in(1, &section), codec::encode_in(1, &(0u16, 0u64, 0u64, 0u64, "")));
+        assert_eq!(codec::decode::<Section>(&codec::encode_in(4, &section)).unwrap(), section);
+        assert_eq!(serde_json::from_value::<Section>(serde_json::json!(section)).unwrap(), section);
+    }
+
+    #[test]
+    fn the_offset_of_a_copy_decides_its_epoch() {
+        let began = vec![(Epoch(4), Offset(0)), (Epoch(5), Offset(100))];
+        let shard = Shard { began, ..crate::node::testing::topology().shards[0].clone() };
+        for (follows, offset, counts) in [(5, 50, 4), (4, 100, 5), (4, 120, 4), (5, 120, 5), (2, 120, 2)] {
+            assert_eq!(Position::of_copy(&shard, Epoch(follows), Offset(offset)).epoch, Epoch(counts));
+        }
     }
 
     #[test]

@@ -4,7 +4,6 @@
 //! setting `appendonly`, which the directory does not record, so such a directory is refused.
 
 use std::{
-    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -117,7 +116,7 @@ impl Backup {
         // If snapshots that nodes have saved separately are merged, one manifest replaces the others.
         let is_unlisted =
             |entry: &&PathBuf| has_end(entry, ".rdb") && backup.parts.iter().all(|part| part.file != **entry);
-        if manifest.shards_in_it().count() < manifest.shards.into()
+        if manifest.sections().count() < manifest.shards.into()
             && let Some(file) = entries.iter().find(is_unlisted)
         {
             backup.missing.push(format!(
@@ -143,14 +142,19 @@ impl Backup {
                 "{path} and {other} are snapshots of different clusters: name the one to restore"
             ));
         }
-        let (mut backup, mut covered) = (Self::default(), BTreeSet::new());
+        let mut backup = Self::default();
         // Under another slot rule, a shard holds other keys.
-        for (directory, manifest) in snapshots.iter().filter(|(_, other)| other.slot_rule == newest.slot_rule)
-        {
+        let usable = || snapshots.iter().filter(|(_, other)| other.slot_rule == newest.slot_rule);
+        let covered = manifest::newest_of_shards(usable().map(|(_, manifest)| manifest));
+        let is_needed =
+            |manifest: &Manifest, section: &Section| covered.get(&section.shard) == Some(&&*manifest.id);
+        // One snapshot is read whole, for its libraries.
+        let whole = usable().position(|(_, other)| other.sections().all(|section| is_needed(other, section)));
+        for (index, (directory, manifest)) in usable().enumerate() {
             for file in &manifest.files {
                 let needed: Vec<_> =
-                    file.sections.iter().filter(|section| covered.insert(section.shard)).cloned().collect();
-                if manifest.id == newest.id {
+                    file.sections.iter().filter(|section| is_needed(manifest, section)).cloned().collect();
+                if Some(index) == whole {
                     backup.add(directory.join(&file.name), None);
                 } else if !needed.is_empty() {
                     backup.add(directory.join(&file.name), Some(needed));

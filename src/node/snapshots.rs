@@ -14,7 +14,7 @@ use ringfort_cluster::{Epoch, Member, ShardId};
 use tokio::sync::Notify;
 
 use crate::{
-    dump::manifest::{SavedFile, Section},
+    dump::manifest::{Manifest, Position, SavedFile, Section},
     env::blocking::Condvar,
     runtime::lock::lock,
     store::Shard,
@@ -39,6 +39,10 @@ pub struct Snapshots {
     /// Whether this node is to save what no other one takes over from it when it stops; `None`: if the setting `save` has
     /// any points.
     pub saves_at_end: Mutex<Option<bool>>,
+    /// Set when the last save before a stop begins. The node then takes part in no other save.
+    pub is_closed: Mutex<bool>,
+    /// For each shard, the newest position in the snapshots that were completed since the start.
+    positions: Mutex<BTreeMap<ShardId, Position>>,
     /// Shards that are to be loaded.
     pub loads: Loads,
 }
@@ -83,6 +87,8 @@ pub struct Part {
     pub id: String,
     /// This node, as it was asked for the part.
     pub by: Member,
+    /// Whether this is the last save of a node that has retired. It includes replicas.
+    pub is_last: bool,
     /// What there is to do.
     pub work: Mutex<Work>,
     /// Woken when there is more to do.
@@ -170,6 +176,22 @@ impl Snapshots {
     /// Notes the part that this node writes from now on.
     pub fn set_part(&self, part: Option<Arc<Part>>) {
         *lock(&self.part) = part;
+    }
+
+    /// Notes the log positions of a complete snapshot.
+    pub fn note_positions(&self, manifest: &Manifest) {
+        let mut positions = lock(&self.positions);
+        for section in manifest.sections() {
+            if let Some(position) = section.position {
+                let newest = positions.entry(ShardId(section.shard)).or_insert(position);
+                *newest = position.max(*newest);
+            }
+        }
+    }
+
+    /// Whether a snapshot that was completed since the start is ahead of this position. Does not read the disk.
+    pub fn is_ahead_of(&self, shard: ShardId, position: Position) -> bool {
+        lock(&self.positions).get(&shard).is_some_and(|saved| *saved > position)
     }
 
     /// The figures of INFO.
@@ -335,7 +357,7 @@ mod tests {
     #[test]
     fn shards_that_requests_wait_for_are_loaded_first() {
         let loads = Loads::default();
-        let section = Section { shard: 0, keys: 0, offset: 0, length: 0, checksum: String::new() };
+        let section = Section::default();
         let by = Member { node: NodeId([1; 20]), incarnation: Incarnation(1) };
         for id in 0..4 {
             let from = Saved { file: PathBuf::new(), section: section.clone() };

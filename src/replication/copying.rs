@@ -46,6 +46,7 @@ pub fn go_on(shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
     let mut copy = shard.core.copies.0.swap_remove(index);
     let mut records = std::mem::take(&mut copy.backlog);
     let is_complete = step(shard, &mut copy, &mut records);
+    copy.steps += 1;
     if !is_complete {
         shard.core.copies.0.push(copy);
     }

@@ -140,7 +140,7 @@ impl Options {
     }
 }
 
-/// Why a node does not start.
+/// Why a node does not start, or does not stop cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A port is taken, or not allowed, or the address is not one of this machine.
@@ -215,6 +215,9 @@ pub enum StartError {
     /// The system refused something else.
     #[error("{0}")]
     Io(#[from] io::Error),
+    /// The node has stopped with data that it could neither hand over nor save.
+    #[error("the node has stopped with data loss: {0}")]
+    DataLost(String),
 }
 
 /// What to do where the system does not let a node listen.
@@ -482,8 +485,8 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     tracing::info!(port = options.port, tls_port = options.tls_port, cluster = %topology.cluster, node = %node.id, "ready");
     tasks::control("certificates", certificates::keep_fresh(Arc::clone(&node)));
     tasks::control("signals", ask_at_signals(Arc::clone(&node))?);
-    tokio::select! {
-        () = control.serve_until_stopped() => {
+    let result = tokio::select! {
+        stopped = control.serve_until_stopped() => {
             ops::systemd::report_stop();
             node.lease.retire();
             phase.send_replace(Phase::Retired);
@@ -496,11 +499,10 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
             if tokio::time::timeout(RETIRE_LIMIT, every_loop).await.is_err() {
                 tracing::warn!("an event loop hangs");
             }
-            control.save_rest().await;
-            control.leave().await;
+            control.finish_stop(&stopped).await.inspect_err(|why| tracing::error!(why, "data is lost"))
         }
-        () = control.removed() => {}
-    }
+        () = control.removed() => Ok(()),
+    };
     phase.send_replace(Phase::Ending);
     // This returns when every loop has ended. One that hangs is left behind.
     let _ = tokio::time::timeout(net::WIND_DOWN_LIMIT * 2, all_ended.recv()).await;
@@ -508,7 +510,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     if let Err(error) = council.shutdown().await {
         tracing::warn!(%error, "the council was not left in order");
     }
-    Ok(())
+    result.map_err(StartError::DataLost)
 }
 
 /// Where this node is its own client. Its announced address may work for others only.

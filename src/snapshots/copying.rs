@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use ringfort_cluster::{Incarnation, Member, NodeId, ShardId};
+use ringfort_cluster::{Epoch, Incarnation, Member, NodeId, Offset, ShardId};
 
 use super::large::LargeValues;
 use crate::{
@@ -30,6 +30,9 @@ pub(super) const NOBODY: Member = Member { node: NodeId([0; 20]), incarnation: I
 /// Pause before another look at a shard that is locked.
 const BUSY_PAUSE: Duration = Duration::from_millis(2);
 
+/// How often the copy of a replica restarts. A replica that changes more often has a running primary.
+const REPLICA_RESTARTS: u32 = 3;
+
 /// What came of a copy.
 #[derive(Debug)]
 pub enum Copied {
@@ -39,8 +42,12 @@ pub enum Copied {
         rest: Box<Shard>,
         /// How many keys are in the file.
         written: u64,
+        /// The epoch and the end of the log at that moment.
+        at: (Epoch, Offset),
+        /// Whether the node was the primary at that moment.
+        is_primary: bool,
     },
-    /// The node is not the primary of the shard any more.
+    /// The node is not the primary of the shard any more. For a replica: it is incomplete, or a primary still feeds it.
     Missed,
     /// It was not to go on.
     Stopped,
@@ -50,13 +57,17 @@ pub enum Copied {
 
 /// Copies a shard that this node is primary of, and writes its large values into the file. Goes on for as long as `goes_on`
 /// says so. If the shard is not whole in the end, the file may have some of them.
+///
+/// If it `takes_replica`, a complete replica is copied too, provided that it does not change meanwhile.
 pub fn copy(
     node: &Node,
     id: ShardId,
+    takes_replica: bool,
     file: &mut Writer<impl Write + Seek>,
     goes_on: impl Fn() -> bool,
 ) -> io::Result<Copied> {
     let (mut copy, mut large) = (None, LargeValues::new(node.clock.wall_ms(), file)?);
+    let (mut last_at, mut restarts) = (None, 0);
     loop {
         let Some(mut shard) = node.store.try_lock(id) else {
             if !goes_on() {
@@ -65,7 +76,15 @@ pub fn copy(
             blocking::sleep(BUSY_PAUSE);
             continue;
         };
-        if !matches!(shard.core.role, Role::Primary | Role::Sealed) {
+        let at = (shard.core.epoch, shard.core.log.end());
+        let is_primary = matches!(shard.core.role, Role::Primary | Role::Sealed);
+        // A replica does not pass the records that it applies on to copies.
+        if last_at.replace(at).is_some_and(|last| last != at) && !is_primary {
+            (copy, restarts) = (None, restarts + 1);
+        }
+        let is_usable_replica =
+            takes_replica && shard.core.role == Role::Replica && restarts <= REPLICA_RESTARTS;
+        if !is_primary && !is_usable_replica {
             copying::end(&mut shard, NOBODY);
             return Ok(Copied::Missed);
         }
@@ -91,7 +110,7 @@ pub fn copy(
         }
         into.core.drop_now();
         if let Some(rest) = copy.take_if(|_| is_complete) {
-            return Ok(Copied::Whole { rest, written: large.keys() });
+            return Ok(Copied::Whole { rest, written: large.keys(), at, is_primary });
         }
         large.flush(file)?;
         rest();

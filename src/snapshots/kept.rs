@@ -72,25 +72,26 @@ pub(super) fn keep(node: &Node, manifest: &Manifest) -> io::Result<()> {
     }
     let file = directory.join(manifest::FILE);
     files::replace(&file, &manifest.text())
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))?;
+    node.snapshots.note_positions(manifest);
+    Ok(())
 }
 
-/// Removes the snapshots before this one that have no shard which no later one has, and what is left of unfinished ones. So
-/// a node never keeps more snapshots than there are shards.
+/// Removes the snapshots before this one that have the newest section of no shard, and what is left of unfinished ones. So
+/// the number of snapshots on a node is bounded by the number of shards.
 pub(super) fn remove_older(node: &Node, id: &str) {
-    let mut kept = list(node);
-    kept.sort_unstable_by(|one, other| other.manifest.place().cmp(&one.manifest.place()));
-    let (mut seen, mut needless, mut is_older) = (BTreeSet::new(), Vec::new(), false);
-    for Kept { manifest, .. } in &kept {
-        let before = seen.len();
-        seen.extend(manifest.shards_in_it());
-        if is_older && seen.len() == before {
-            needless.push(manifest.id.clone());
-        }
-        is_older |= manifest.id == id;
-    }
+    let kept = list(node);
+    let manifests = || kept.iter().map(|kept| &kept.manifest);
+    let needed: BTreeSet<&str> = manifest::newest_of_shards(manifests()).into_values().collect();
+    let place = manifests().find(|manifest| manifest.id == id).map(Manifest::place);
+    let is_needless =
+        |manifest: &&Manifest| Some(manifest.place()) < place && !needed.contains(&*manifest.id);
+    let mut needless: Vec<String> =
+        manifests().filter(is_needless).map(|manifest| manifest.id.clone()).collect();
     let is_kept = |name: &String| kept.iter().any(|kept| kept.manifest.id == *name);
     needless.extend(names(node).into_iter().filter(|name| name.as_str() < id && !is_kept(name)));
+    let running = node.snapshots.part();
+    needless.retain(|name| running.as_ref().is_none_or(|part| part.id != *name));
     needless.iter().for_each(|name| remove(node, name));
 }
 

@@ -22,7 +22,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use ringfort_cluster::{Epoch, ShardId};
+use ringfort_cluster::{Epoch, ShardId, codec};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -76,6 +76,9 @@ pub enum Order {
         /// The shards.
         shards: Vec<(ShardId, Epoch)>,
     },
+    /// Another order, [encoded](encode) with the fields that format 1 of messages omits. Only sent once an upgrade is
+    /// complete.
+    Versioned(Vec<u8>),
 }
 
 /// The answer.
@@ -102,6 +105,13 @@ pub enum Report {
     Failed(String),
     /// The snapshots that the node keeps.
     Kept(Vec<Kept>),
+    /// The [encoded](encode) answer to [`Order::Versioned`].
+    Versioned(Vec<u8>),
+}
+
+/// Encodes an order or a report in the newest format, which has the log positions of sections.
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
+    codec::encode_in(codec::FORMAT, message)
 }
 
 /// A snapshot on a node's disk.
@@ -141,6 +151,11 @@ pub fn answer(node: &Arc<Node>, order: Order) -> Report {
         }
         Order::List => Report::Kept(kept::list(node)),
         Order::Load { id, shards } => done(kept::plan(node, &id, &shards)),
+        Order::Versioned(bytes) => match codec::decode(&bytes) {
+            Ok(Order::Versioned(_)) => Report::Failed("a versioned order contains another one".into()),
+            Ok(order) => Report::Versioned(encode(&answer(node, order))),
+            Err(error) => Report::Failed(error.to_string()),
+        },
     }
 }
 

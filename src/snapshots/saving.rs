@@ -24,7 +24,7 @@ use crate::{
         info::{Of, changes},
     },
     dump::{
-        manifest::{SavedFile, Section},
+        manifest::{self, SavedFile, Section},
         rdb::Writer,
     },
     env::blocking,
@@ -57,11 +57,16 @@ const KEYS_AT_ONCE: usize = 1_024;
 /// Writes these shards, too. Returns how far the part is.
 pub(super) fn save(node: &Arc<Node>, id: &str, shards: Vec<ShardId>) -> Report {
     let now = node.clock.boot();
+    // Held to the end, so that no part replaces that of the last save.
+    let is_closed = lock(&node.snapshots.is_closed);
+    if *is_closed {
+        return Report::Failed("this node is stopping".into());
+    }
     let part = match node.snapshots.part() {
         Some(part) if part.id == id && part.by == node.member() => part,
         Some(part) if part.id != id && is_alive(&part, now) => return Report::Failed(BUSY.into()),
         // If this node was declared dead during the save, others write the shards that it had.
-        last => match begin(node, id, now, last) {
+        last => match begin(node, id, now, last, false) {
             Ok(part) => part,
             Err(error) => return Report::Failed(error.to_string()),
         },
@@ -78,6 +83,16 @@ pub(super) fn save(node: &Arc<Node>, id: &str, shards: Vec<ShardId>) -> Report {
             missed: std::mem::take(&mut work.missed),
         },
     }
+}
+
+/// Begins the last save of a node that has retired, and returns its name. A part of another save is given up.
+pub fn begin_last(node: &Arc<Node>, shards: Vec<ShardId>) -> io::Result<String> {
+    *lock(&node.snapshots.is_closed) = true;
+    let id = kept::new_id(node);
+    let part = begin(node, &id, node.clock.boot(), node.snapshots.part(), true)?;
+    lock(&part.work).shards.extend(shards);
+    part.more.notify_one();
+    Ok(id)
 }
 
 /// Completes the file. Returns what the manifest needs to know of it, once that is done.
@@ -130,9 +145,15 @@ fn is_alive(part: &Part, now: u64) -> bool {
 }
 
 /// Begins a part when the last one has ended.
-fn begin(node: &Arc<Node>, id: &str, now: u64, last: Option<Arc<Part>>) -> io::Result<Arc<Part>> {
+fn begin(
+    node: &Arc<Node>,
+    id: &str,
+    now: u64,
+    last: Option<Arc<Part>>,
+    is_last: bool,
+) -> io::Result<Arc<Part>> {
     let (work, more) = Default::default();
-    let part = Arc::new(Part { id: id.into(), by: node.member(), work, more });
+    let part = Arc::new(Part { id: id.into(), by: node.member(), is_last, work, more });
     lock(&part.work).asked = now;
     node.snapshots.note_begun(now, changes(node, Of::All));
     node.snapshots.set_part(Some(Arc::clone(&part)));
@@ -212,9 +233,18 @@ fn write_shards(node: &Node, part: &Part, writer: &mut Writer<Steady>) -> io::Re
         let goes_on = || lock(&part.work).then != Then::GiveUp;
         let start = writer.mark()?;
         writer.begin_section()?;
-        match copy(node, id, writer, goes_on)? {
-            Copied::Whole { rest, written } => {
-                sections.push(write_rest(&rest, written, node.clock.wall_ms(), writer)?);
+        match copy(node, id, part.is_last, writer, goes_on)? {
+            Copied::Whole { rest, written, at: (epoch, offset), is_primary } => {
+                let mut section = write_rest(&rest, written, node.clock.wall_ms(), writer)?;
+                let topology = node.topology.load();
+                // During an upgrade, messages drop positions. No section gets one then, so that all sections without a
+                // position are older than those with one.
+                if !topology.is_upgrading() {
+                    let position = manifest::Position::of_copy(topology.shard(id), epoch, offset);
+                    section.position = Some(position);
+                    section.is_final = part.is_last && is_primary && position.epoch == epoch;
+                }
+                sections.push(section);
             }
             Copied::Missed => {
                 writer.go_back(&start)?;
@@ -269,7 +299,7 @@ fn write_rest(shard: &Shard, keys: u64, now: u64, writer: &mut Writer<impl Write
     }
     let extent = writer.end_section()?;
     let (offset, length, checksum) = (extent.offset, extent.length, format!("{:016x}", extent.checksum));
-    Ok(Section { shard: shard.core.id.0, keys, offset, length, checksum })
+    Ok(Section { shard: shard.core.id.0, keys, offset, length, checksum, ..Section::default() })
 }
 
 /// A file that is synced now and then while it is written. The thread rests after each piece.

@@ -247,7 +247,7 @@ fn a_node_writes_one_part_at_a_time_and_removes_what_was_not_completed() {
 fn a_snapshot_stays_for_as_long_as_it_has_the_newest_copy_of_a_shard() {
     let directory = tempfile::tempdir().unwrap();
     let node = node(&directory);
-    let section = |shard| Section { shard, keys: 0, offset: 0, length: 0, checksum: "0".into() };
+    let section = |shard| Section { shard, ..Section::default() };
     let save = |id: &str, topology, shards: &[u16]| {
         let sections = shards.iter().copied().map(section).collect();
         // The file of another node, which is not here.

@@ -2,4 +2,5 @@
 
 mod clean;
 mod membership;
+mod stops;
 mod wait;

@@ -50,13 +50,15 @@ pub struct Copy {
     pub backlog: Vec<u8>,
     /// Whether the copy must begin anew, because its backlog outgrew its limit or databases were swapped.
     pub overrun: bool,
+    /// The steps that it has taken.
+    pub steps: u64,
 }
 
 impl Copy {
     /// A copy that begins at the first slot of its shard.
     pub fn new(to: Member, first_slot: u16) -> Self {
         let at = Some(Position { slot: first_slot, db: 0, hash: 0 });
-        Self { to, at, parts: Vec::new(), left_out: None, backlog: Vec::new(), overrun: false }
+        Self { to, at, parts: Vec::new(), left_out: None, backlog: Vec::new(), overrun: false, steps: 0 }
     }
 
     /// Takes notice of a value that the walk visits. Returns whether it is a large one, which does not go to the copy now.

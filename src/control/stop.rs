@@ -1,0 +1,227 @@
+//! The stop of a node: [hand over](super::handover), save what is left, leave the cluster, and report whether data is lost.
+
+use std::{convert::Infallible, time::Duration};
+
+use ringfort_cluster::{
+    Change, Epoch, NodeInfo, NodeState, Shard, ShardId, Topology, Verdict,
+    events::Kind,
+    handover::{has_successor, receivers, stays},
+};
+
+use super::{
+    Control, events,
+    handover::{Outcome, has_complete_copy},
+};
+use crate::runtime::{lock::lock, stopping::Stop};
+
+/// How long a node waits for the council to note that it has left.
+const LEAVE_LIMIT: Duration = Duration::from_secs(2);
+
+/// How often a stopping node checks its lease.
+const LEASE_TICK: Duration = Duration::from_millis(20);
+
+/// A node that has had no lease for this many times a lease's length has no quorum.
+const CUT_OFF_LEASES: u32 = 2;
+
+/// A stop that can no longer be taken back.
+pub struct Stopped {
+    outcome: Outcome,
+    /// The epoch of each shard before the handover.
+    epochs: Vec<Epoch>,
+}
+
+impl Control {
+    /// Waits until the node is told to stop, and hands its shards over. The stop may be taken back meanwhile. When this
+    /// returns, the node must give up its lease and then call [`finish_stop`](Self::finish_stop).
+    pub async fn serve_until_stopped(&self) -> Stopped {
+        let stopping = &self.node.stopping;
+        loop {
+            let stop = tokio::select! {
+                stop = stopping.asked() => stop,
+                never = self.stay() => match never {},
+            };
+            let epochs = self.council.topology().load().shards.iter().map(|shard| shard.epoch).collect();
+            let mut outcome = Outcome::Cancelled;
+            if stop == Stop::Gracefully {
+                tracing::info!("stopping: the shards are handed over first");
+                outcome = self.hand_over(!self.is_nosave()).await;
+            }
+            match outcome {
+                Outcome::NoQuorum => {
+                    tracing::warn!(
+                        "no majority of the council hears this node; it stops without handing over"
+                    );
+                }
+                Outcome::Failed(why) => tracing::warn!(why, "not all shards were handed over in time"),
+                Outcome::Complete | Outcome::Cancelled => {}
+            }
+            if stopping.make_certain() {
+                return Stopped { outcome, epochs };
+            }
+            tracing::info!("the stop was taken back");
+        }
+    }
+
+    /// Saves the shards that no other node has taken, if that is wanted, and leaves the cluster. Fails if data is lost that
+    /// should have been saved or handed over.
+    pub async fn finish_stop(&self, stopped: &Stopped) -> Result<(), String> {
+        assert!(self.node.lease.is_retired(), "writes after the last save would be lost");
+        let has_save_points = !self.node.config.load().save.is_empty();
+        let saves = lock(&self.node.snapshots.saves_at_end).unwrap_or(has_save_points);
+        let topology = self.council.topology().load_full();
+        let result = match saves {
+            true => self.save_last(self.shards_to_save(&topology, stopped)).await,
+            false => self.check_handed_over(&topology, stopped.outcome),
+        };
+        // The event also tells the controller not to expect a snapshot from this node: see `restoring`.
+        let event = match &result {
+            Err(why) => Some(format!("stops with data loss: {why}")),
+            Ok(()) if has_save_points && !saves && self.only_copies(&topology).next().is_some() => {
+                Some("stops by SHUTDOWN NOSAVE with the only copy of some shards".into())
+            }
+            Ok(()) => None,
+        };
+        if let Some(text) = event {
+            self.note_before_exit(Kind::DataLost, &text).await;
+        }
+        self.leave().await;
+        result
+    }
+
+    fn is_nosave(&self) -> bool {
+        *lock(&self.node.snapshots.saves_at_end) == Some(false)
+    }
+
+    /// The shards whose data may exist nowhere else once this node has exited.
+    fn shards_to_save(&self, topology: &Topology, stopped: &Stopped) -> Vec<ShardId> {
+        let me = self.node.id;
+        let has_quorum =
+            stopped.outcome != Outcome::NoQuorum && self.node.lease.confirms(self.node.clock.boot());
+        let is_at_risk = |(id, shard): &(ShardId, &Shard)| match shard.primary {
+            Some(primary) if primary.node == me => {
+                !(has_quorum && stopped.outcome == Outcome::Cancelled && has_successor(topology, shard))
+            }
+            // Without log positions in the manifest, a stale replica would count as the newest snapshot.
+            _ if topology.is_upgrading() || !shard.is_held_by(&me) => false,
+            Some(primary) if has_quorum => {
+                // A stopping primary saves the shard itself, unless a switch has crossed its stop.
+                let has_moved = stopped.epochs.get(usize::from(id.0)) != Some(&shard.epoch);
+                !stays(topology, &primary.node) && (has_moved || shard.successor == Some(me))
+            }
+            _ => true,
+        };
+        let at_risk = topology.shards().filter(is_at_risk).map(|(id, _)| id);
+        at_risk.filter(|id| has_complete_copy(&self.node, *id)).collect()
+    }
+
+    /// The shards of which this node has the only current copy.
+    fn only_copies(&self, topology: &Topology) -> impl Iterator<Item = ShardId> {
+        let me = self.node.id;
+        let is_only = move |(id, shard): &(ShardId, &Shard)| {
+            shard.primary.map_or_else(|| shard.is_held_by(&me), |primary| primary.node == me)
+                && !shard.in_sync.iter().any(|member| member.node != me && stays(topology, &member.node))
+                && has_complete_copy(&self.node, *id)
+        };
+        topology.shards().filter(is_only).map(|(id, _)| id)
+    }
+
+    /// Fails if keys are lost with this node although the cluster goes on.
+    fn check_handed_over(&self, topology: &Topology, outcome: Outcome) -> Result<(), String> {
+        let why = match outcome {
+            Outcome::Cancelled | Outcome::NoQuorum => return Ok(()),
+            Outcome::Complete => "their primary failed at the end of the handover",
+            Outcome::Failed(why) => why,
+        };
+        if self.is_nosave() || receivers(topology).all(|node| node == self.node.id) {
+            return Ok(());
+        }
+        let has_keys = |id: &ShardId| self.node.store.try_lock(*id).is_none_or(|shard| !shard.is_empty());
+        match self.only_copies(topology).filter(has_keys).count() {
+            0 => Ok(()),
+            shards => Err(format!("{shards} shards could not be handed over and have no other copy: {why}")),
+        }
+    }
+
+    /// Adds an event about this node, and waits for the council if there is a quorum.
+    pub(super) async fn note_before_exit(&self, kind: Kind, text: &str) {
+        let address = &self.info.address;
+        let text = events::cut(format!("{}:{} {text}", address.host, address.client_port));
+        if !self.node.lease.confirms(self.node.clock.boot()) {
+            return;
+        }
+        tokio::select! {
+            _ = self.council.propose(Change::Note { kind, node: Some(self.node.id), text }) => {}
+            () = self.without_lease(Duration::ZERO) => {}
+        }
+    }
+
+    /// Tells the cluster that this node stays, whenever the topology says that it leaves: a stop was taken back, and
+    /// the topology may show the stop late. Placement then gives the node its share of shards again. Does the same if the
+    /// topology lacks what this node has said of itself.
+    async fn stay(&self) -> Infallible {
+        let mut changes = self.council.changes();
+        loop {
+            let topology = self.council.topology().load_full();
+            let member = self.node.member();
+            let info = NodeInfo { incarnation: member.incarnation, ..self.info.clone() };
+            // While older nodes are there, the topology has no ports for TLS.
+            let is_other = |node: &ringfort_cluster::Node| {
+                node.info.member() == member && (node.leaving || !topology.is_mixed() && node.info != info)
+            };
+            if topology.nodes.get(&member.node).is_some_and(is_other) {
+                match self.council.propose(Change::Admit(info)).await {
+                    Ok(_) => tracing::info!("the cluster knows that this node stays"),
+                    Err(error) => {
+                        tracing::debug!(%error, "the cluster does not know yet that this node stays");
+                        tokio::time::sleep(Duration::from_millis(50)).await;
+                    }
+                }
+            } else if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Declares this incarnation over, and hands over the leadership of the council. For a node that has retired.
+    async fn leave(&self) {
+        let member = self.node.member();
+        // A node that is alone has nobody to tell.
+        let is_other =
+            |node: &ringfort_cluster::Node| node.state == NodeState::Alive && node.info.id != member.node;
+        if !self.council.topology().load().nodes.values().any(is_other) {
+            return;
+        }
+        let leaving = async {
+            let left = self.council.propose(Change::End { member, by: Verdict::Itself }).await;
+            tracing::info!(ok = left.is_ok(), "this node has handed over");
+            if self.council.is_leader()
+                && let Err(error) = self.council.hand_over().await
+            {
+                tracing::debug!(%error, "the leadership was not handed over");
+            }
+        };
+        tokio::select! {
+            () = leaving => {}
+            () = self.without_lease(Duration::ZERO) => {}
+            () = tokio::time::sleep(LEAVE_LIMIT) => {
+                tracing::warn!("the council did not note in time that this node has left");
+            }
+        }
+    }
+
+    /// Returns when this node has had no lease for `at_least`, and for so long that it has no quorum: nothing that it
+    /// proposes will be decided.
+    pub(super) async fn without_lease(&self, at_least: Duration) {
+        let mut since = None;
+        loop {
+            tokio::time::sleep(LEASE_TICK).await;
+            let now = self.node.clock.boot();
+            let limit = at_least.max(self.node.topology.load().settings.lease() * CUT_OFF_LEASES);
+            if self.node.lease.confirms(now) {
+                since = None;
+            } else if Duration::from_nanos(now - *since.get_or_insert(now)) >= limit {
+                return;
+            }
+        }
+    }
+}
