@@ -370,6 +370,7 @@ fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "total_error_replies": stats.errors.get(),
         "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
         "evicted_idle_ms": cx.node.store.evicted_age_ms(),
+        "throttled_writes": stats.throttled.get(),
         "expiry_lag_ms": cx.node.store.expiry_lag_ms(cx.now.wall),
     )?;
     for (reason, name) in Reason::NAMES {

@@ -12,6 +12,7 @@ pub mod bus;
 mod capacity;
 pub mod conductor;
 pub mod configure;
+mod dropped_copies;
 pub mod events;
 mod handover;
 pub mod loss;
@@ -185,6 +186,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("capacity", Arc::clone(&control).publish_capacity());
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
+    tasks::control("dropped copies", Arc::clone(&control).report_dropped_copies());
     tasks::control("oom errors", Arc::clone(&control).watch_oom_errors());
     tasks::control("fencing", Arc::clone(&control).enforce_fence());
     tasks::control("generation", Arc::clone(&control).announce_generation());

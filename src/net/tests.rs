@@ -322,6 +322,7 @@ fn peer_request(id: u32, words: &[&str]) -> Vec<u8> {
         waits,
         waited,
         last_look,
+        is_independent: false,
         trace: crate::routing::TraceLevel::Off,
         command: &command,
     };

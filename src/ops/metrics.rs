@@ -341,6 +341,14 @@ pub const METRICS: &[Metric] = &[
     count("replication_copied_bytes_total", "Bytes that were sent in copies of shards.", |stats| {
         &stats.copied_bytes
     }),
+    count(
+        "replication_dropped_copies_total",
+        "Complete copies that were dropped during a full sync, for lack of memory.",
+        |stats| &stats.dropped_copies,
+    ),
+    count("replication_throttled_writes_total", "Writes that waited for replicas to catch up.", |stats| {
+        &stats.throttled
+    }),
     gauge("snapshots_last_failed", "Whether the last snapshot could not be saved: 1 or 0.", |facts| {
         flag(facts.node.snapshots.has_failed())
     }),

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Bytes of records after which a step ends.
-const SLICE: usize = 128 << 10;
+pub(super) const SLICE: usize = 128 << 10;
 
 /// How many keys, or parts of large values, a step visits at most.
 const VISITS: usize = 1024;
@@ -24,7 +24,8 @@ const PREFETCHED: usize = 32;
 /// Begins a copy of a shard for `to`. An earlier one for the same member is dropped. The copy does without large values if
 /// they are to be `left_out`: see [`LeftOut`].
 pub fn begin(shard: &mut Shard, to: Member, left_out: Option<LeftOut>) {
-    let mut copy = Copy { left_out, ..Copy::new(to, shard.slots().start) };
+    let mut copy = Copy::new(to, shard.slots().start);
+    copy.left_out = left_out;
     copy.backlog = shard.core.transactions.as_deref_mut().map_or_else(Vec::new, transactions::records);
     if let Some(rule) = shard.core.slot_rule_record() {
         put_record(&mut copy.backlog, 0, rule.iter().map(Vec::as_slice));
@@ -41,11 +42,16 @@ pub fn end(shard: &mut Shard, to: Member) {
 /// Does one step of the copy for `to`. Returns the records that it adds, and whether the copy is complete with them; `None`
 /// if the copy must begin anew.
 pub fn go_on(shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
+    go_on_by(SLICE, shard, to)
+}
+
+/// Like [`go_on`], with a step that ends after `slice` bytes.
+pub(super) fn go_on_by(slice: usize, shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
     let index = shard.core.copies.0.iter().position(|copy| copy.to == to && !copy.overrun)?;
     // Effects on what the last steps have visited come first, then what this step visits.
     let mut copy = shard.core.copies.0.swap_remove(index);
-    let mut records = std::mem::take(&mut copy.backlog);
-    let is_complete = step(shard, &mut copy, &mut records);
+    let mut records = copy.take_backlog();
+    let is_complete = step_by(slice, shard, &mut copy, &mut records);
     copy.steps += 1;
     if !is_complete {
         shard.core.copies.0.push(copy);
@@ -56,14 +62,10 @@ pub fn go_on(shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
 /// Takes the effects that wait for the copy for `to`, and visits no more keys.
 pub fn take_backlog(shard: &mut Shard, to: Member) -> Vec<u8> {
     let copy = shard.core.copies.0.iter_mut().find(|copy| copy.to == to && !copy.overrun);
-    copy.map(|copy| std::mem::take(&mut copy.backlog)).unwrap_or_default()
+    copy.map(Copy::take_backlog).unwrap_or_default()
 }
 
 /// Goes on with a copy, and appends to `records` what the replica is to apply. Returns whether the copy is complete.
-fn step(shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) -> bool {
-    step_by(SLICE, shard, copy, records)
-}
-
 fn step_by(slice: usize, shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) -> bool {
     // `records` may hold what commands have added since the last step. That does not count, so each step makes
     // progress.
@@ -132,7 +134,7 @@ mod tests {
             bench.run(&format!("sadd set {word}"));
             bench.run(&format!("hset hash {word} {number}"));
             bench.run(&format!("zadd zset {score} {word}"));
-            bench.run(&format!("rpush list {word}"));
+            bench.run(&format!("rpush list {word} x{}", score % 3));
             bench.run(&format!("xadd stream {} f {word}", number + 1));
         }
         bench.run("xgroup create stream group 7");
@@ -172,8 +174,8 @@ mod tests {
             66..68 => format!("xack stream group {score}"),
             68..70 => format!("pexpire set {score}00000"),
             70..72 => "persist hash".into(),
-            72 if few == 0 => format!("lset list 3 {word}"),
-            73 if few == 0 => "zremrangebyrank zset 0 3".into(),
+            72 => format!("lset list {score} {word}"),
+            73 => format!("zremrangebyrank zset {score} {}", score + few),
             74 if few == 0 => "rename set other".into(),
             75 if few == 0 => "del hash".into(),
             76 if few == 0 => "rename list set".into(),
@@ -183,18 +185,30 @@ mod tests {
             80..82 => format!("setbit text {} 1", dice.roll() % LENGTH * 8),
             82..84 => format!("setrange text {} {word}", dice.roll() % LENGTH),
             84 => format!("append text {word}"),
-            85 if few == 0 => format!("bitfield text set u8 {score} {few}"),
+            85 => format!("bitfield text incrby i64 {} -{score}", (dice.roll() % 17 + 1) * (512 << 10) - few),
+            86 => format!("ltrim list {few} -{}", few + 1),
+            87 => format!("lrem list {} x{}", few as i64 % 7 - 3, score % 3),
+            88 => {
+                format!("linsert list {} x{} x{}", ["before", "after"][few as usize % 2], score % 3, few % 3)
+            }
+            89 => format!("lset list -{score} x{}", few % 3),
+            90 => format!("lmove list list {}", ["left right", "right left"][few as usize % 2]),
+            91 => format!("hsetex hash px 100000 fields 1 {word} {score}"),
+            92 => format!("xsetid stream {id}"),
+            93 if few == 0 => "zremrangebyrank zset 100 -100".into(),
+            94 if few == 0 => format!("ltrim list 0 {score}"),
             _ => format!("set k{few} {word}"),
         }
     }
 
     /// Copies a shard while `work` changes its data between the steps, and checks that the copy has the same data in
-    /// the end. Returns the number of steps.
-    fn copy(bench: &mut Bench, mut work: impl FnMut(&mut Bench)) -> usize {
+    /// the end. Returns the bytes of each step.
+    fn copy(bench: &mut Bench, mut work: impl FnMut(&mut Bench)) -> Vec<usize> {
         let to = Member { node: NodeId([1; 20]), incarnation: Incarnation(1) };
         bench.shard().core.copies.0.push(Copy::new(to, 0));
         let mut replica = Bench::new();
-        for steps in 1.. {
+        let mut steps = Vec::new();
+        loop {
             let (mut records, is_complete) = {
                 let mut shard = bench.shard();
                 let mut copy = shard.core.copies.0.pop().unwrap();
@@ -205,6 +219,7 @@ mod tests {
                 }
                 (records, is_complete)
             };
+            steps.push(records.len());
             replica.apply(&std::mem::take(&mut records));
             if is_complete {
                 assert_eq!(digest(&replica.shard()), digest(&bench.shard()));
@@ -212,13 +227,12 @@ mod tests {
             }
             work(bench);
         }
-        unreachable!("a copy comes to its end")
     }
 
     #[test]
     fn a_copy_has_what_commands_leave_while_it_is_made() {
         let mut steps = 0;
-        for seed in 0..12 {
+        for seed in 0..30 {
             let (mut dice, mut id, mut bench) = (Dice::new(seed), 2_000, Bench::new());
             fill(&mut bench, &mut dice);
             steps += copy(&mut bench, |bench| {
@@ -226,7 +240,8 @@ mod tests {
                     let command = command(&mut dice, &mut id);
                     bench.run(&command);
                 }
-            });
+            })
+            .len();
         }
         assert!(steps > 500, "large values went in {steps} steps");
     }
@@ -249,14 +264,67 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_that_never_rests_is_copied_all_the_same() {
+    fn a_large_value_that_is_replaced_all_the_time_is_copied() {
         let (mut dice, mut bench) = (Dice::new(7), Bench::new());
         fill(&mut bench, &mut dice);
-        let steps = copy(&mut bench, |bench| {
-            bench.run("lset list 0 x");
-            bench.run("zremrangebyrank zset 0 0");
-        });
+        let steps = copy(&mut bench, |bench| drop(bench.run("copy list zset replace"))).len();
         assert!(steps < 300, "{steps} steps");
+    }
+
+    #[test]
+    fn no_write_makes_a_large_value_start_over_or_go_in_one_step() {
+        let (mut dice, mut bench) = (Dice::new(7), Bench::new());
+        fill(&mut bench, &mut dice);
+        let quiet: usize = copy(&mut bench, |_| {}).iter().sum();
+        let mut id = 2_000;
+        let steps = copy(&mut bench, |bench| {
+            id += 1;
+            for command in [
+                format!("zadd zset -1 a{id} 2000 z{id} 3000 y{id} -2 b{id}"),
+                "zremrangebyrank zset 0 0".into(),
+                "zremrangebyscore zset 3000 3000".into(),
+                format!(
+                    "zadd zset 4000 {}",
+                    (0..200).map(|n| format!("{n}")).collect::<Vec<_>>().join(" 4000 ")
+                ),
+                "zpopmax zset 200".into(),
+                "lpush list a b c d".into(),
+                "lset list 0 e".into(),
+                "linsert list after e f".into(),
+                "lrem list -1 a".into(),
+                "ltrim list 1 -2".into(),
+                "lpop list 2".into(),
+                "lmove list list right left".into(),
+                "hsetex hash px 100000 fields 1 a b".into(),
+                "hincrbyfloat hash n 1.5".into(),
+                "spop set".into(),
+                format!("xadd stream maxlen 1500 {id} f v"),
+                format!("xsetid stream {id}"),
+                "bitfield text incrby u8 0 1".into(),
+            ] {
+                assert!(!bench.run(&command).starts_with('-'), "{command}");
+            }
+        });
+        let (all, longest) = (steps.iter().sum::<usize>(), steps.iter().copied().max().unwrap());
+        assert!(longest < 80 << 10, "a step of {longest} bytes");
+        assert!(
+            all < quiet + steps.len() * (8 << 10),
+            "{all} bytes in {} steps, {quiet} without writes",
+            steps.len()
+        );
+    }
+
+    #[test]
+    fn large_elements_do_not_make_long_steps() {
+        let (mut bench, long) = (Bench::new(), "x".repeat(40_000));
+        for number in 1..=70 {
+            for command in ["rpush list", "sadd set", "hset hash", "zadd zset 1", "xadd stream *"] {
+                let value = if command.starts_with(['h', 'x']) { "v" } else { "" };
+                bench.run(&format!("{command} {number}{long} {value}"));
+            }
+        }
+        let steps = copy(&mut bench, |_| {});
+        assert!(steps.iter().all(|bytes| *bytes < 128 << 10), "{steps:?}");
     }
 
     #[test]
@@ -270,7 +338,7 @@ mod tests {
                 rebuild::records(0, key.as_bytes(), edit.value().unwrap(), None, &mut records)
             });
             alone.apply(&records);
-            let steps = copy(&mut alone, |_| {});
+            let steps = copy(&mut alone, |_| {}).len();
             let longest = if key == "text" { 64 << 10 } else { 16 << 10 };
             assert!(steps > records.len() / longest, "{key}: {} bytes in {steps} steps", records.len());
         }

@@ -147,6 +147,10 @@ impl Handoff {
                 && core.adopted <= topology.version
                 && core.copies.0.iter().all(|copy| copy.to != to)
             {
+                debug_assert!(
+                    acked(core, to) <= Some(core.log.end()),
+                    "an acknowledgement is within the log"
+                );
                 core.role = Role::Sealed;
                 core.sealed_at = topology.version;
                 self.sealed.insert(id, (core.log.end(), now));

@@ -12,11 +12,14 @@ pub mod apply;
 mod budgets;
 pub mod copying;
 mod feeding;
+mod flow;
 pub mod handoff;
 mod pace;
 pub mod roles;
 pub mod sink;
 pub mod source;
+mod staging;
+mod window;
 pub mod wire;
 
 use std::{cell::RefCell, collections::BTreeMap, io, rc::Rc, sync::Arc, time::Duration};
@@ -131,6 +134,7 @@ impl Driver {
                 _ = look.tick() => {
                     self.pump();
                     self.free_idle_buffers();
+                    self.regulate();
                     self.look();
                 }
                 changed = topology.changed() => {
@@ -158,7 +162,7 @@ impl Driver {
                 if let Some(usage) = usage.filter(|_| source.usage_due().is_some()) {
                     source.report(usage);
                 }
-                if !source.out.is_empty() || source.has_passed_over() {
+                if source.needs_turn() {
                     link.wake.notify_one();
                 }
             }
@@ -172,6 +176,14 @@ impl Driver {
                 source.out = Outgoing::default();
             }
         }
+    }
+
+    /// Lets the windows of idle links expire.
+    fn regulate(&self) {
+        for link in self.links.borrow().values() {
+            link.source.borrow_mut().iter_mut().for_each(Source::regulate);
+        }
+        self.node.store.throttles.review(self.node.clock.boot());
     }
 
     /// Sends due requests to the council.
@@ -285,6 +297,9 @@ impl Driver {
                 match wire::hello(&message) {
                     Some(member) if !greeted && member == link.to => {
                         greeted = true;
+                        if wire::knows_progress(&message) {
+                            source.control_flow();
+                        }
                         source.sync(&topology);
                     }
                     Some(_) => return Err(io::Error::other("another incarnation of the node answers")),
@@ -305,7 +320,7 @@ impl Driver {
                 rested = self.pace.next_step(now, now - began).max(now + COPY_REST);
             }
             passed_over = source.has_passed_over();
-            source.out.send(|bytes| stream.try_write(bytes))?;
+            source.flush(|bytes| stream.try_write(bytes))?;
             sends_more = source.can_send_more();
             let has_report = source.usage_due().is_some();
             drop(slot);
@@ -349,13 +364,17 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
     let mut input = Vec::new();
     // The next message is for a shard that is locked. Nothing more is read until the shard has taken it.
     let mut is_held_up = false;
+    // The bytes that were read, and those that were reported, if the primary takes such reports.
+    let (mut bytes_read, mut bytes_reported) = (0, None);
     // Time that went into copies since the last rest, and the end of the present one.
     let (mut worked, mut rests_until) = (Duration::ZERO, None);
     loop {
         tokio::select! {
             ready = stream.readable(), if !is_held_up && rests_until.is_none() => {
                 ready?;
+                let before = input.len();
                 read(&stream, &buffer, &mut input)?;
+                bytes_read += (input.len() - before) as u64;
             }
             ready = stream.writable(), if !sink.out.is_empty() => ready?,
             () = tokio::time::sleep(BUSY_PAUSE), if is_held_up => {}
@@ -374,6 +393,7 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
             let copied_from = (message.kind == wire::Kind::CopyRecords).then(Instant::now);
             let received = match (message.kind, &grantor) {
                 (wire::Kind::Hello, None) if wire::hello(&message).is_some() => {
+                    bytes_reported = wire::knows_progress(&message).then_some(0);
                     if wire::takes_budgets(&message) {
                         let new = grantor.insert(Grantor::new(Arc::clone(&node), Arc::clone(&budget_due)));
                         // The primary must have its quota before it hears of any shard.
@@ -404,6 +424,11 @@ async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detache
         }
         take_off(&mut input, used);
         sink.acknowledge();
+        sink.review_staged();
+        if let Some(reported) = bytes_reported.as_mut().filter(|reported| **reported < bytes_read) {
+            *reported = bytes_read;
+            wire::put_progress(sink.out.tail(), bytes_read);
+        }
         if let Some(grantor) = &grantor {
             grantor.update(sink.out.tail());
         }

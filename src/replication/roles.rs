@@ -43,6 +43,10 @@ pub fn adopt_some(
         } else {
             follow(node, &mut shard, agreed, topology.version);
         }
+        debug_assert!(
+            agreed.primary == Some(me) || !matches!(shard.core.role, Role::Primary | Role::Sealed),
+            "only the member that the topology names leads a shard"
+        );
         if (shard.core.log.is_kept()) != (limit > 0) {
             shard.core.log.keep(limit);
         }
@@ -150,6 +154,11 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
         return false;
     }
     tracing::debug!(shard = %shard.core.id, epoch = %agreed.epoch, "primary of the shard");
+    assert!(
+        agreed.epoch > shard.core.epoch && agreed.epoch >= shard.core.refuses_below,
+        "a fenced epoch is never led"
+    );
+    assert_eq!(shard.core.log.end(), agreed.began_at(), "an epoch begins at the end of its primary's log");
     shard.core.epoch = agreed.epoch;
     shard.core.role = Role::Primary;
     shard.core.leads_since = version;
@@ -170,6 +179,7 @@ fn follow(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, vers
         shard.core.role = Role::Replica;
         shard.core.copies.0.clear();
         shard.core.log.remove_readers();
+        shard.core.detach_throttles();
     }
     // If the topology names an earlier incarnation of this node, nobody serves the shard elsewhere, and this process
     // keeps its copy.

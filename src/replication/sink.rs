@@ -2,10 +2,13 @@
 //!
 //! A sink belongs to one connection. It takes records only of the epoch that its shard follows, and never of an epoch
 //! older than one that it has seen or has promised to refuse (a candidate promises that when it reports its offset to
-//! the leader). Until a copy is complete its shard's role is [`Role::Absent`], so that it cannot become primary and
-//! nobody reads it.
+//! the leader). An incomplete copy is neither promoted nor read: it is [staged](super::staging) beside the old copy, or
+//! its shard has the role [`Role::Absent`].
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
 use ringfort_cluster::{Epoch, Offset, ShardId};
 
@@ -13,6 +16,7 @@ use smallvec::SmallVec;
 
 use super::{
     apply::{Applier, KeyFinder},
+    staging::Staged,
     wire::{self, Kind, Message, put, version},
 };
 use crate::{
@@ -46,6 +50,8 @@ pub struct Sink {
     applied: Vec<(ShardId, Epoch, Offset)>,
     applier: Applier,
     scout: KeyFinder,
+    /// Full syncs of shards whose old copy is kept. A primary sends one at a time.
+    staged: BTreeMap<ShardId, Staged>,
 }
 
 impl Sink {
@@ -60,6 +66,7 @@ impl Sink {
             applied: Vec::new(),
             applier,
             scout: KeyFinder::default(),
+            staged: BTreeMap::new(),
         }
     }
 
@@ -89,7 +96,7 @@ impl Sink {
 
     /// Handles a message from the primary.
     pub fn receive(&mut self, message: &Message<'_>) -> Received {
-        if message.shard.0 >= self.node.store.shards() {
+        if message.shard.0 >= self.node.store.shards() || i64::try_from(message.offset.0).is_err() {
             return Received::Nonsense;
         }
         let node = Arc::clone(&self.node);
@@ -99,6 +106,39 @@ impl Sink {
             self.say(Kind::Refuse, message.shard, epoch, Offset(0));
             return Received::Taken;
         }
+        let (role, epoch, end) = (shard.core.role, shard.core.epoch, shard.core.log.end());
+        let received = self.handle(&node, &mut shard, message);
+        let core = &shard.core;
+        assert!(core.epoch >= epoch, "the epoch of a copy never decreases");
+        assert!(
+            core.role == role || matches!(core.role, Role::Replica | Role::Absent),
+            "only a topology promotes"
+        );
+        let is_same_copy =
+            role == Role::Replica && core.role == Role::Replica && message.kind != Kind::CopyEnd;
+        assert!(!is_same_copy || core.log.end() >= end, "the offset of a copy only grows");
+        node.store.settle(&mut shard);
+        received
+    }
+
+    /// Handles a message of an epoch that the shard does not refuse.
+    fn handle(&mut self, node: &Node, shard: &mut Shard, message: &Message<'_>) -> Received {
+        // Any other message ends a staged copy.
+        if let Some(mut staged) = self.staged.remove(&message.shard)
+            && staged.is_wanted(&shard.core, self.number)
+            && staged.epoch() == message.epoch
+        {
+            match message.kind {
+                Kind::CopyRecords => {
+                    if staged.apply(&mut self.applier, message.bytes) {
+                        self.keep_staged(staged, shard);
+                    }
+                    return Received::Taken;
+                }
+                Kind::CopyEnd => staged.install(shard),
+                _ => {}
+            }
+        }
         let follows = message.epoch == shard.core.epoch && shard.core.fed_by == self.number;
         match message.kind {
             Kind::Ask => {
@@ -106,7 +146,7 @@ impl Sink {
                 shard.core.fed_at = shard.core.fed_at.max(version);
                 // A copy that has heard of a later epoch follows no older one.
                 shard.core.refuses_below = shard.core.refuses_below.max(message.epoch);
-                self.tell(&mut shard, message.epoch);
+                self.tell(shard, message.epoch);
             }
             Kind::Follow => {
                 let complete = shard.core.role == Role::Replica;
@@ -119,18 +159,24 @@ impl Sink {
                 }
             }
             Kind::Copy => {
-                node.store.drop_copy(&mut shard);
                 self.forget_applied(message.shard);
-                shard.core.role = Role::Absent;
-                shard.core.epoch = message.epoch;
                 shard.core.fed_by = self.number;
+                if shard.core.role == Role::Replica {
+                    self.keep_staged(
+                        Staged::new(Arc::clone(&self.node), message.shard, message.epoch),
+                        shard,
+                    );
+                } else {
+                    node.store.drop_copy(shard);
+                    (shard.core.role, shard.core.epoch) = (Role::Absent, message.epoch);
+                }
             }
             Kind::CopyRecords if follows && shard.core.role == Role::Absent => {
                 let log = shard.core.log.end();
-                if self.applier.apply(&node, &mut shard, message.bytes) {
+                if self.applier.apply(node, shard, message.bytes) {
                     shard.core.log.restart(log);
                 } else {
-                    self.give_up(&mut shard, message.epoch);
+                    self.give_up(shard, message.epoch);
                 }
             }
             Kind::CopyEnd if follows && shard.core.role == Role::Absent => {
@@ -141,11 +187,11 @@ impl Sink {
             Kind::Records if follows && shard.core.role == Role::Replica => {
                 if shard.core.log.end() != message.offset {
                     self.deny(message.shard, message.epoch);
-                } else if self.applier.apply(&node, &mut shard, message.bytes) {
+                } else if self.applier.apply(node, shard, message.bytes) {
                     shard.core.log.append_records(message.bytes);
                     self.note_applied(&shard.core);
                 } else {
-                    self.give_up(&mut shard, message.epoch);
+                    self.give_up(shard, message.epoch);
                 }
             }
             // The copy was given up in the meantime. The primary must not believe that it follows.
@@ -160,12 +206,37 @@ impl Sink {
             | Kind::Refuse
             | Kind::Skip
             | Kind::Budget
-            | Kind::Usage => {
+            | Kind::Usage
+            | Kind::Progress => {
                 return Received::Nonsense;
             }
         }
-        node.store.settle(&mut shard);
         Received::Taken
+    }
+
+    /// Keeps a staged copy beside the `old` one, or in its place if memory is short.
+    fn keep_staged(&mut self, staged: Staged, old: &mut Shard) {
+        if staged.fits_beside(&old.core) {
+            self.staged.insert(old.core.id, staged);
+        } else {
+            self.node.stats.dropped_copies.add(1);
+            staged.install(old);
+        }
+    }
+
+    /// Drops staged copies that are obsolete, and old copies for which there is no memory any more: the primary pauses a
+    /// full sync while this node is full. Call it after each batch of messages, and when a budget is due.
+    pub fn review_staged(&mut self) {
+        for (id, staged) in std::mem::take(&mut self.staged) {
+            let node = Arc::clone(&self.node);
+            match node.store.try_lock(id) {
+                Some(mut old) if staged.is_wanted(&old.core, self.number) => {
+                    self.keep_staged(staged, &mut old)
+                }
+                Some(_) => {}
+                None => _ = self.staged.insert(id, staged),
+            }
+        }
     }
 
     /// Acknowledges the records that were applied. Call it after each batch of messages.
@@ -200,6 +271,11 @@ impl Sink {
     }
 
     fn note_applied(&mut self, core: &Core) {
+        assert!(
+            core.role == Role::Replica && core.fed_by == self.number,
+            "only a complete copy is acknowledged"
+        );
+        assert!(core.epoch >= core.refuses_below, "a fenced epoch is never acknowledged");
         let position = (core.id, core.epoch, core.log.end());
         match self.applied.last_mut() {
             Some(last) if last.0 == core.id => *last = position,
@@ -226,7 +302,12 @@ impl Sink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{node::testing, store::Store};
+    use crate::{
+        config::Settings,
+        node::testing,
+        replication::roles,
+        store::{Store, log::put_record},
+    };
 
     /// What a primary of the release before this one has sent to a new replica, each message behind its length: copies of
     /// three of eight shards, with values of all types.
@@ -258,6 +339,70 @@ mod tests {
         assert_eq!((said.len(), said), (3, ends));
         let keys = (0..8).map(|id| node.store.lock(ShardId(id)).len(0)).sum::<usize>();
         assert!(keys > 20, "{keys} keys");
+    }
+
+    const SHARD: ShardId = ShardId(0);
+
+    fn send(sink: &mut Sink, kind: Kind, epoch: u64, offset: u64, keys: std::ops::Range<u32>) {
+        let mut bytes = Vec::new();
+        for key in keys {
+            put_record(&mut bytes, 0, [&b"SET"[..], key.to_string().as_bytes(), &[b'x'; 1_000]].into_iter());
+        }
+        let message =
+            Message { kind, shard: SHARD, epoch: Epoch(epoch), offset: Offset(offset), bytes: &bytes };
+        assert_eq!(sink.receive(&message), Received::Taken);
+    }
+
+    /// A replica with 100 keys at offset 70 of epoch 1, which has received 50 keys of a full sync in epoch 2.
+    fn resyncing(maxmemory: u64) -> (Arc<Node>, Sink) {
+        let node = testing::node_with(Settings { maxmemory, ..Settings::default() });
+        let node = Arc::new(Node { store: Store::new(1, 0), ..node });
+        let mut sink = Sink::new(Arc::clone(&node));
+        send(&mut sink, Kind::Copy, 1, 0, 0..0);
+        send(&mut sink, Kind::CopyRecords, 1, 0, 0..100);
+        send(&mut sink, Kind::CopyEnd, 1, 70, 0..0);
+        send(&mut sink, Kind::Copy, 2, 0, 0..0);
+        send(&mut sink, Kind::CopyRecords, 2, 0, 100..150);
+        (node, sink)
+    }
+
+    /// The keys in the store, and the thousands of bytes that it counts.
+    fn held(node: &Node) -> (usize, usize) {
+        (node.store.lock(SHARD).len(0), node.store.used() / 1_020)
+    }
+
+    #[test]
+    fn the_old_copy_stays_until_the_new_one_is_complete() {
+        let (node, mut sink) = resyncing(0);
+        assert_eq!(held(&node), (100, 150));
+        send(&mut sink, Kind::CopyEnd, 2, 60, 0..0);
+        assert_eq!(held(&node), (50, 50));
+        assert_eq!(roles::seal(&node, &[(SHARD, Epoch(2))]), [(SHARD, Some((Epoch(2), Offset(60))))]);
+    }
+
+    #[test]
+    fn a_sealed_old_copy_is_not_replaced() {
+        let (node, mut sink) = resyncing(0);
+        assert_eq!(roles::seal(&node, &[(SHARD, Epoch(2))]), [(SHARD, Some((Epoch(1), Offset(70))))]);
+        send(&mut sink, Kind::CopyEnd, 2, 60, 0..0);
+        sink.review_staged();
+        assert_eq!(held(&node), (100, 100));
+    }
+
+    #[test]
+    fn a_broken_connection_leaves_the_old_copy() {
+        let (node, sink) = resyncing(0);
+        drop(sink);
+        assert_eq!(held(&node), (100, 100));
+    }
+
+    #[test]
+    fn the_old_copy_is_dropped_if_both_do_not_fit() {
+        let (node, mut sink) = resyncing(180_000);
+        assert_eq!((held(&node), node.stats.dropped_copies.get()), ((50, 50), 1));
+        assert_eq!(node.store.lock(SHARD).core.role, Role::Absent);
+        send(&mut sink, Kind::CopyEnd, 2, 60, 0..0);
+        assert_eq!(node.store.lock(SHARD).core.role, Role::Replica);
     }
 
     #[test]

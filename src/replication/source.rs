@@ -2,13 +2,14 @@
 //!
 //! For each shard the source asks what the replica has, and then either lets it follow the log from there, or sends a
 //! copy first. All shards of one replica's node share one connection. The bytes that wait for it are bounded: logs are
-//! read on only as it drains.
+//! read on only as it drains, and [flow control](super::flow) slows the writers. One shard is copied at a time.
 //!
 //! Another thread may have a shard locked for as long as a command takes. The source does not wait for it: it keeps the
 //! replica's messages about that shard, and [`Source::go_on`] comes back to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::{Arc, MutexGuard, atomic::Ordering},
 };
 
@@ -17,6 +18,7 @@ use ringfort_cluster::{Epoch, Member, Offset, ShardId, Topology, Version};
 use super::{
     budgets::Reporter,
     copying,
+    flow::Flow,
     wire::{self, HEAD, Kind, Message, put, put_pieces},
 };
 use crate::{
@@ -60,6 +62,14 @@ pub struct Source {
     next_log: ShardId,
     /// The account of the replica's memory, once the replica has sent a budget.
     reporter: Option<Reporter>,
+    /// The flow control, if the replica reports its progress.
+    flow: Option<Flow>,
+    /// Bytes that the socket has taken.
+    flushed: u64,
+    /// The shard that is being copied.
+    copying: Option<ShardId>,
+    /// Whether that shard was written to since [`Source::go_on`] was last called.
+    has_backlog: bool,
 }
 
 /// Shards that still have notes about a replica from an earlier connection, or from before the replica left the shard.
@@ -88,6 +98,8 @@ struct Follower {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Asked,
+    /// It needs a copy, and waits for its turn.
+    Queued,
     Copying,
     Following,
 }
@@ -111,6 +123,10 @@ impl Source {
             ran_out_of_room: false,
             next_log: ShardId(0),
             reporter: None,
+            flow: None,
+            flushed: 0,
+            copying: None,
+            has_backlog: false,
         }
     }
 
@@ -122,6 +138,35 @@ impl Source {
     /// Whether a shard was passed over because it was locked. [`Source::go_on`] must then be called soon.
     pub fn has_passed_over(&self) -> bool {
         self.passed_over
+    }
+
+    /// Whether there is something to send, or for [`Source::go_on`] to do.
+    pub fn needs_turn(&self) -> bool {
+        !self.out.is_empty() || self.passed_over || self.has_backlog
+    }
+
+    /// Turns flow control on. Call it when the replica has said that it reports its progress. Outlets never slow writers.
+    pub fn control_flow(&mut self) {
+        if !self.follows_all {
+            self.flow = Some(Flow::new(Arc::clone(&self.node), self.to));
+            self.regulate();
+        }
+    }
+
+    /// Brings flow control up to date with what was put on the link.
+    pub fn regulate(&mut self) {
+        if let Some(flow) = &mut self.flow {
+            flow.regulate(self.flushed + self.out.len() as u64);
+        }
+    }
+
+    /// Passes bytes to `write` until the socket takes no more.
+    pub fn flush(&mut self, write: impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<()> {
+        self.regulate();
+        let before = self.out.len();
+        let result = self.out.send(write);
+        self.flushed += (before - self.out.len()) as u64;
+        result.map(drop)
     }
 
     /// Follows the topology: begins with shards of which the node is to hold a copy, and leaves the others.
@@ -161,6 +206,12 @@ impl Source {
         self.followers.remove(&id);
         self.unfinished.remove(&id);
         self.unheard.remove(&id);
+        self.reset(id);
+    }
+
+    /// Ends a copy of the shard, and removes the shard's notes about the replica.
+    fn reset(&mut self, id: ShardId) {
+        self.copying.take_if(|copying| *copying == id);
         self.stale.insert(id);
         forget(&self.node, self.to, &mut self.stale);
         self.passed_over |= !self.stale.is_empty();
@@ -181,6 +232,9 @@ impl Source {
             return wire::budget(message)
                 .map(|budget| self.reporter.get_or_insert_with(new).receive(budget))
                 .is_some();
+        }
+        if message.kind == Kind::Progress {
+            return self.flow.as_mut().is_some_and(|flow| flow.receive(message.offset.0));
         }
         let Some(follower) = self.followers.get(&message.shard) else { return true };
         let (id, offset) = (message.shard, message.offset);
@@ -221,7 +275,7 @@ impl Source {
         match said {
             Some((Kind::Have, theirs, offset)) if state == State::Asked => {
                 let continues = topology.shard(id).continues(theirs, offset);
-                let kept = shard.core.log.start() <= offset;
+                let kept = (shard.core.log.start()..=shard.core.log.end()).contains(&offset);
                 if continues && kept {
                     self.follow(shard, offset);
                 } else {
@@ -233,7 +287,7 @@ impl Source {
                 let end = shard.core.log.end();
                 self.follow(shard, end);
             }
-            Some((Kind::HaveNothing, ..)) if state != State::Copying => {
+            Some((Kind::HaveNothing, ..)) if matches!(state, State::Asked | State::Following) => {
                 drop(shard);
                 self.copy(id);
             }
@@ -263,17 +317,20 @@ impl Source {
         Some(shard)
     }
 
-    /// Lets a shard count for the replica's quota.
-    fn attach_quota(&self, shard: &mut Shard) {
+    /// Lets a shard count for the replica's quota, and its log from offset `from` on for the throttle.
+    fn attach(&mut self, shard: &mut Shard, from: Offset) {
         if let Some(reporter) = &self.reporter {
             shard.core.attach_quota(reporter.quota());
+        }
+        if let Some(flow) = &mut self.flow {
+            flow.attach(&mut shard.core, from);
         }
     }
 
     fn follow(&mut self, mut shard: MutexGuard<'_, Shard>, from: Offset) {
         let id = shard.core.id;
         shard.core.log.add_reader(self.to, from);
-        self.attach_quota(&mut shard);
+        self.attach(&mut shard, from);
         drop(shard);
         let Some(follower) = self.followers.get_mut(&id) else { return };
         (follower.state, follower.sent) = (State::Following, from);
@@ -282,25 +339,39 @@ impl Source {
         self.pump(id);
     }
 
+    /// Copies a shard, now or after the one that is being copied.
     fn copy(&mut self, id: ShardId) {
         let Some(follower) = self.followers.get_mut(&id) else { return };
-        follower.state = State::Copying;
+        follower.state = State::Queued;
         self.unfinished.insert(id);
-        let epoch = follower.epoch;
-        let to = self.to;
-        let node = Arc::clone(&self.node);
-        // If the shard is locked now, the first step of the copy does this.
-        let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, epoch)) else { return };
         // What the replica has acknowledged of an earlier copy says nothing about this one.
-        clean(&mut shard, to);
-        copying::begin(&mut shard, to, None);
-        self.attach_quota(&mut shard);
+        self.reset(id);
+        if self.copying.is_none() {
+            self.begin_copy(id);
+        }
+    }
+
+    /// Begins the copy of a queued shard, unless the shard is locked or does not have its role yet.
+    fn begin_copy(&mut self, id: ShardId) {
+        assert!(self.copying.is_none(), "one shard is copied at a time");
+        let (node, follower) = (Arc::clone(&self.node), self.followers[&id]);
+        assert_eq!(follower.state, State::Queued);
+        let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, follower.epoch)) else {
+            return;
+        };
+        copying::begin(&mut shard, self.to, None);
+        let end = shard.core.log.end();
+        self.attach(&mut shard, end);
         drop(shard);
-        self.say(Kind::Copy, id, epoch, Offset(0), &[]);
+        self.followers.insert(id, Follower { state: State::Copying, ..follower });
+        self.copying = Some(id);
+        self.flow.iter_mut().for_each(Flow::begin_sync);
+        self.say(Kind::Copy, id, follower.epoch, Offset(0), &[]);
     }
 
     /// Sends new records of a shard's log, if the replica follows it. While other shards wait for room, it waits, too.
     pub fn pump(&mut self, id: ShardId) {
+        self.has_backlog |= self.copying == Some(id);
         if !self.ran_out_of_room {
             self.send_log(id);
         } else if self.follows(id) {
@@ -328,7 +399,7 @@ impl Source {
             if end == sent {
                 break true;
             }
-            let Some(pieces) = shard.core.log.pieces(sent, BATCH) else {
+            let Some(pieces) = shard.core.log.pieces(sent, BATCH).filter(|pieces| !pieces.is_empty()) else {
                 // The replica was away for longer than the log reaches back.
                 drop(shard);
                 return self.copy(id);
@@ -347,7 +418,14 @@ impl Source {
             }
             drop(pieces);
             sent = Offset(sent.0 + len as u64);
-            shard.core.log.advance_reader(self.to, sent);
+            assert!(len > 0 && sent <= end, "records are sent in order, and only from the log");
+            if let Some(flow) = &mut self.flow {
+                // A replica that has stalled regains its protection as soon as it takes records again.
+                shard.core.log.add_reader(self.to, sent);
+                flow.note_writes(&mut shard.core, len as u64);
+            } else {
+                shard.core.log.advance_reader(self.to, sent);
+            }
             node.store.free_sent_records(&mut shard);
             if end == sent {
                 break true;
@@ -366,13 +444,12 @@ impl Source {
     /// Goes on with shards that were passed over and with logs and, if `may_copy`, does one step of one copy. Returns
     /// whether copies are being made.
     pub fn go_on(&mut self, topology: &Topology, may_copy: bool) -> bool {
-        self.passed_over = false;
+        (self.passed_over, self.has_backlog) = (false, false);
         forget(&self.node, self.to, &mut self.stale);
         self.passed_over |= !self.stale.is_empty();
         for id in self.unheard.keys().copied().collect::<Vec<_>>() {
             self.hear(id, topology);
         }
-        let (mut may_copy, mut copies) = (may_copy, false);
         // Logs take turns, or those of the last shards would never be sent under load.
         let in_turn = self.unfinished.range(self.next_log..).chain(self.unfinished.range(..self.next_log));
         for id in in_turn.copied().collect::<Vec<_>>() {
@@ -381,38 +458,61 @@ impl Source {
                 self.send_log(id);
             }
         }
-        for id in self.unfinished.iter().copied().collect::<Vec<_>>() {
-            match self.followers.get(&id).map(|follower| follower.state) {
-                Some(State::Copying) if !self.admits_sync() => self.send_backlog(id),
-                Some(State::Copying) => {
-                    copies = true;
-                    if may_copy && self.out.len() < OUT_LIMIT {
-                        may_copy = !self.step_copy(id);
-                    }
-                }
-                Some(State::Asked | State::Following) | None => {}
-            }
-        }
+        let copies = self.advance_copies(may_copy);
         self.ran_out_of_room = self.out.len() >= OUT_LIMIT && self.is_behind();
         copies
+    }
+
+    /// Begins the next copy if none is under way, and sends what is due of the current one. Returns whether to call it again
+    /// after a short rest. If not, a message of the replica gives the next occasion.
+    fn advance_copies(&mut self, may_step: bool) -> bool {
+        if self.copying.is_none() {
+            for id in self.queued().collect::<Vec<_>>() {
+                if self.copying.is_none() {
+                    self.begin_copy(id);
+                }
+            }
+        }
+        let Some(id) = self.copying else { return self.queued().next().is_some() };
+        let Follower { epoch, state, .. } = self.followers[&id];
+        assert_eq!(state, State::Copying);
+        let node = Arc::clone(&self.node);
+        let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, epoch)) else { return true };
+        let (queued, admits_sync) = (self.out.len(), self.admits_sync());
+        let slice = match &self.flow {
+            _ if !admits_sync => None,
+            Some(flow) => flow.sync_slice(&shard.core, queued, self.is_behind()),
+            None => (queued < OUT_LIMIT).then_some(copying::SLICE),
+        };
+        if let Some(slice) = slice.filter(|_| may_step) {
+            self.step_copy(shard, slice);
+            return true;
+        }
+        // Send the effects on the part that was copied already. Evictions among them make room for the rest.
+        let records =
+            if queued < OUT_LIMIT { copying::take_backlog(&mut shard, self.to) } else { Vec::new() };
+        if let Some(flow) = &mut self.flow {
+            flow.note_writes(&mut shard.core, records.len() as u64);
+            if !admits_sync && queued < OUT_LIMIT {
+                flow.excuse_sync(&mut shard.core);
+            }
+        }
+        drop(shard);
+        self.send_copy_records(id, epoch, &records);
+        // With nothing in transit, no report of progress would end the wait.
+        admits_sync && self.flow.as_ref().is_none_or(|flow| slice.is_some() || flow.is_idle())
+    }
+
+    /// The shards that wait for their copy.
+    fn queued(&self) -> impl Iterator<Item = ShardId> + '_ {
+        let is_queued =
+            |id: &ShardId| self.followers.get(id).is_some_and(|follower| follower.state == State::Queued);
+        self.unfinished.iter().copied().filter(is_queued)
     }
 
     /// Whether the replica's node has room for more steps of copies.
     fn admits_sync(&self) -> bool {
         self.reporter.as_ref().is_none_or(|reporter| reporter.quota().admits_sync())
-    }
-
-    /// Sends the effects on the part of a copy that was sent already. Evictions among them make room for the rest.
-    fn send_backlog(&mut self, id: ShardId) {
-        let node = Arc::clone(&self.node);
-        let epoch = self.followers[&id].epoch;
-        if self.out.len() < OUT_LIMIT
-            && let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, epoch))
-        {
-            let records = copying::take_backlog(&mut shard, self.to);
-            drop(shard);
-            self.send_copy_records(id, epoch, &records);
-        }
     }
 
     fn send_copy_records(&mut self, id: ShardId, epoch: Epoch, records: &[u8]) {
@@ -449,26 +549,26 @@ impl Source {
         self.followers.get(&id).is_some_and(|follower| follower.state == State::Following)
     }
 
-    /// Does one step of a copy. Returns `false` if the shard is locked or does not have its role yet.
-    fn step_copy(&mut self, id: ShardId) -> bool {
-        let epoch = self.followers[&id].epoch;
-        let to = self.to;
-        let node = Arc::clone(&self.node);
-        let Some(mut guard) = self.lock(&node, id) else { return false };
+    /// Does one step of the copy of a shard, of about `slice` bytes.
+    fn step_copy(&mut self, mut guard: MutexGuard<'_, Shard>, slice: usize) {
         let shard = &mut *guard;
-        if !leads(shard, epoch) {
-            return false;
-        }
-        let copy = shard.core.copies.0.iter().find(|copy| copy.to == to);
-        let backlog = copy.map_or(0, |copy| copy.backlog.len());
-        let Some((records, is_complete)) = copying::go_on(shard, to) else {
+        let (id, epoch, to) = (shard.core.id, shard.core.epoch, self.to);
+        let node = Arc::clone(&self.node);
+        let backlog = shard.core.copies.of(to).map_or(0, |copy| copy.backlog.len());
+        let Some((records, is_complete)) = copying::go_on_by(slice, shard, to) else {
             drop(guard);
-            self.copy(id);
-            return true;
+            return self.copy(id);
         };
         let end = shard.core.log.end();
         if is_complete {
             shard.core.log.add_reader(to, end);
+        }
+        if let Some(flow) = &mut self.flow {
+            flow.note_writes(&mut shard.core, backlog as u64);
+            flow.note_sync(&mut shard.core, (records.len() - backlog) as u64);
+            if is_complete {
+                flow.excuse_sync(&mut shard.core);
+            }
         }
         drop(guard);
         if let Some(reporter) = &self.reporter {
@@ -479,12 +579,12 @@ impl Source {
         if is_complete {
             self.say(Kind::CopyEnd, id, epoch, end, &[]);
             self.node.stats.copies.add(1);
+            self.copying = None;
             self.unfinished.remove(&id);
             if let Some(follower) = self.followers.get_mut(&id) {
                 (follower.state, follower.sent) = (State::Following, end);
             }
         }
-        true
     }
 
     /// The shards that the node follows, without those that are being copied.
@@ -515,9 +615,14 @@ fn clean(shard: &mut Shard, to: Member) {
     shard.core.acked.retain(|acked| acked.0 != to);
     shard.core.log.remove_reader(to);
     shard.core.detach_quota(to);
+    shard.core.detach_throttle(to);
 }
 
 fn note_ack(shard: &mut Shard, to: Member, offset: Offset) {
+    // An offset beyond the log belongs to another history, and must not confirm later writes.
+    if offset > shard.core.log.end() {
+        return;
+    }
     match shard.core.acked.iter_mut().find(|acked| acked.0 == to) {
         Some(acked) => acked.1 = acked.1.max(offset),
         None => shard.core.acked.push((to, offset)),

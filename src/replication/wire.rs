@@ -20,6 +20,9 @@ pub const MESSAGE_LIMIT: usize = (1 << 30) + 4096;
 /// A flag behind the member in a greeting: the sender takes [budgets](Kind::Budget).
 const TAKES_BUDGETS: u8 = 1;
 
+/// Another such flag: the sender takes and sends reports of [progress](Kind::Progress).
+const KNOWS_PROGRESS: u8 = 2;
+
 /// A message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message<'a> {
@@ -50,7 +53,7 @@ pub enum Kind {
     HaveNothing = 4,
     /// Primary: records of this epoch follow from this offset on.
     Follow = 5,
-    /// Primary: a copy follows; drop what you have.
+    /// Primary: a copy follows, which replaces what you have.
     Copy = 6,
     /// Primary: records of the copy.
     CopyRecords = 7,
@@ -68,11 +71,13 @@ pub enum Kind {
     Budget = 13,
     /// Primary: the [`Usage`] of all shards of the connection, in `bytes`.
     Usage = 14,
+    /// Replica: I have read this many bytes of the connection, given as the offset.
+    Progress = 15,
 }
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        const ALL: [Kind; 14] = [
+        const ALL: [Kind; 15] = [
             Kind::Hello,
             Kind::Ask,
             Kind::Have,
@@ -87,6 +92,7 @@ impl Kind {
             Kind::Skip,
             Kind::Budget,
             Kind::Usage,
+            Kind::Progress,
         ];
         ALL.into_iter().find(|kind| *kind as u8 == code)
     }
@@ -110,7 +116,11 @@ pub fn put_pieces(out: &mut Vec<u8>, message: &Message<'_>, pieces: &[&[u8]]) {
 
 /// Appends a greeting.
 pub fn put_hello(out: &mut Vec<u8>, member: Member) {
-    put_general(out, Kind::Hello, &[&member.node.0, &member.incarnation.0.to_le_bytes(), &[TAKES_BUDGETS]]);
+    put_general(
+        out,
+        Kind::Hello,
+        &[&member.node.0, &member.incarnation.0.to_le_bytes(), &[TAKES_BUDGETS | KNOWS_PROGRESS]],
+    );
 }
 
 /// Appends a message that is about no single shard.
@@ -125,6 +135,25 @@ fn put_general(out: &mut Vec<u8>, kind: Kind, pieces: &[&[u8]]) {
 /// Whether the sender of this greeting takes budgets.
 pub fn takes_budgets(hello: &Message<'_>) -> bool {
     hello.bytes.get(20 + 8).is_some_and(|flags| flags & TAKES_BUDGETS != 0)
+}
+
+/// Whether the sender of this greeting takes and sends reports of progress.
+pub fn knows_progress(hello: &Message<'_>) -> bool {
+    hello.bytes.get(20 + 8).is_some_and(|flags| flags & KNOWS_PROGRESS != 0)
+}
+
+/// Appends a report that `received` bytes of the connection were read.
+pub fn put_progress(out: &mut Vec<u8>, received: u64) {
+    put(
+        out,
+        &Message {
+            kind: Kind::Progress,
+            shard: ShardId(0),
+            epoch: Epoch(0),
+            offset: Offset(received),
+            bytes: &[],
+        },
+    );
 }
 
 /// Appends a budget.
@@ -249,6 +278,7 @@ mod tests {
         let (new, _) = split(&out).unwrap().unwrap();
         let old = Message { bytes: &new.bytes[..28], ..new };
         assert_eq!((hello(&old), takes_budgets(&old), takes_budgets(&new)), (hello(&new), false, true));
+        assert_eq!((knows_progress(&old), knows_progress(&new)), (false, true));
     }
 
     #[test]

@@ -154,6 +154,12 @@ impl Router {
         id: Option<PendingId>,
         out: &mut Reply,
     ) -> Executed {
+        if self.node.store.throttles.may_apply()
+            && transaction.calls.iter().any(|call| call.command.may_write())
+            && self.must_wait_for_replicas(keys, id)
+        {
+            return Executed::NotServing;
+        }
         let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
         let has_scripts = || transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_)));
         if needs_memory {

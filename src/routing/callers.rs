@@ -181,7 +181,7 @@ impl Router {
             Request { command, args, db, resp, user, silent, door, tls, replica, waits, waited, trace };
         let keys = self.keys(command, args);
         let mut place = self.place(&view, &keys);
-        if self.must_queue(conn, &view, &keys, place) {
+        if !request.is_independent && self.must_queue(conn, &view, &keys, place) {
             place = Place::Wait;
         }
         let knows_more = request.version > self.version();

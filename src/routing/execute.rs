@@ -37,7 +37,8 @@ const PREFETCHED: usize = 128;
 pub enum Executed {
     /// It was run, and has written so far. Its reply, or its error, is in the output.
     Done(LogPositions),
-    /// Nothing was run: this node does not serve one of the shards at this moment, or memory has to be freed first.
+    /// Nothing was run: this node does not serve one of the shards at this moment, memory has to be freed first, or
+    /// replicas have to catch up.
     NotServing,
     /// There is nothing for it yet, or it takes several turns of the loop. If it is in the table, it will be answered
     /// later; if not, it has left no trace.
@@ -104,6 +105,9 @@ impl Router {
             return Executed::NotServing;
         }
         self.ran |= has_lease;
+        if self.is_throttled(request, keys, id) {
+            return Executed::NotServing;
+        }
         // A blocked command passed the memory check on arrival.
         if request.command.flags.has(Flags::DENYOOM) && !request.waited {
             match self.room_for(keys) {
@@ -208,6 +212,9 @@ impl Router {
             return None;
         }
         if command.looks_at_all && self.takes_long(seen.args, command, db, &[key]) {
+            return None;
+        }
+        if command.flags.has(Flags::WRITE) && self.must_wait_for_replicas(&[key], None) {
             return None;
         }
         self.ran = true;
@@ -487,6 +494,8 @@ pub(super) fn settle(
     let end = shard.core.log.end();
     let mut logged = false;
     if end != before {
+        debug_assert!(end > before, "a log only grows under a command");
+        debug_assert!(shard.core.role == Role::Primary, "only a primary logs the effects of commands");
         written.push((shard.core.id, shard.core.epoch, end));
         if shard.core.log.is_kept() {
             node.store.grown.add(shard.core.id);

@@ -26,6 +26,8 @@ const OF_USER: u8 = 16;
 // These two are set only in format 4.
 const TRACE_READS: u8 = 32;
 const TRACE_ALL: u8 = 64;
+// Earlier releases ignore this one.
+const INDEPENDENT: u8 = 128;
 
 /// Stands for the number of positions in a reply frame that says [`Answer::NotPrimary`].
 const NOT_PRIMARY: u16 = u16::MAX;
@@ -64,6 +66,8 @@ pub struct PeerRequest<'a> {
     pub waited: bool,
     /// It is to be looked at soon or not at all; then there is nothing.
     pub last_look: bool,
+    /// It is a read whose client has no other request under way for its shards, so it may overtake waiting requests.
+    pub is_independent: bool,
     /// Which commands of its scripts are reported in front of the reply.
     pub trace: TraceLevel,
     /// The command in RESP.
@@ -123,6 +127,7 @@ fn put_request_head(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     let waits = u8::from(request.waits.is_some()) * WAITS + u8::from(request.waited) * WAITED;
     let has_user = request.user != UserId::NODE;
     let bits = u8::from(request.silent) * SILENT + waits + u8::from(request.last_look) * LAST_LOOK;
+    let bits = bits + u8::from(request.is_independent) * INDEPENDENT;
     let trace = match request.trace {
         TraceLevel::Off => 0,
         TraceLevel::Reads => TRACE_READS,
@@ -169,6 +174,7 @@ pub fn request(body: &[u8]) -> Option<PeerRequest<'_>> {
         waits,
         waited: bits & WAITED != 0,
         last_look: bits & LAST_LOOK != 0,
+        is_independent: bits & INDEPENDENT != 0,
         trace: match bits & (TRACE_READS | TRACE_ALL) {
             0 => TraceLevel::Off,
             TRACE_READS => TraceLevel::Reads,
@@ -298,6 +304,7 @@ mod tests {
             waits: None,
             waited: false,
             last_look: true,
+            is_independent: true,
             trace: TraceLevel::Reads,
             command: b"*1\r\n$4\r\nPING\r\n",
         };

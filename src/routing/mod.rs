@@ -13,6 +13,7 @@
 
 mod atomic;
 mod attempt;
+mod backpressure;
 mod batch;
 mod blocking;
 mod buffers;

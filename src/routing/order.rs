@@ -8,8 +8,11 @@ use std::collections::HashMap;
 use ringfort_cluster::ShardId;
 use rustc_hash::FxBuildHasher;
 
-use super::{ConnKey, PeerIndex, Place, Request, Router};
-use crate::store::Key;
+use super::{ConnKey, PeerIndex, Place, Request, Router, pending::Pending};
+use crate::{
+    commands::{Flags, Run},
+    store::Key,
+};
 
 /// What of each connection is under way for each shard.
 #[derive(Debug, Default)]
@@ -46,6 +49,15 @@ impl Order {
     /// Whether something of a connection is under way for a shard.
     pub(super) fn has(&self, conn: ConnKey, shard: ShardId) -> bool {
         self.0.contains_key(&(conn, shard))
+    }
+
+    /// Whether a request is a read whose connection has nothing else under way for its shards. The owner sees only the
+    /// link, and would otherwise queue it behind the throttled writes of other clients.
+    pub(super) fn is_independent_read(&self, pending: &Pending) -> bool {
+        let command = pending.request.command;
+        command.flags.has(Flags::READONLY)
+            && matches!(command.run, Run::Data(_))
+            && pending.conn().is_some_and(|conn| pending.shards.iter().all(|shard| !self.has(conn, *shard)))
     }
 
     /// A request for these shards has taken its way, or waits.

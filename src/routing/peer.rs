@@ -71,7 +71,15 @@ impl PeerQueue {
         self.sent + self.out.len() as u64
     }
 
-    pub(super) fn put(&mut self, id: u32, version: Version, request: &Request<'_>, stay: Stay, now: u64) {
+    pub(super) fn put(
+        &mut self,
+        id: u32,
+        version: Version,
+        request: &Request<'_>,
+        stay: Stay,
+        now: u64,
+        is_independent: bool,
+    ) {
         let Request { db, resp, user, silent, waited, .. } = *request;
         let (waits, last_look) = (request.may_wait().then(|| stay.age(now)), stay.is_for_last_look());
         let frame = frame::PeerRequest {
@@ -84,6 +92,7 @@ impl PeerQueue {
             waits,
             waited,
             last_look,
+            is_independent,
             trace: request.trace,
             command: &[],
         };
@@ -112,6 +121,7 @@ impl PeerQueue {
             waits,
             waited,
             last_look,
+            is_independent: false,
             trace,
             command,
         };

@@ -311,15 +311,16 @@ impl Router {
         let Some(pending) = self.pending.get(id) else { return };
         let (stay, queue) = (pending.stay, &mut self.peers[usize::from(peer)]);
         let at = queue.end();
+        let is_independent = self.order.is_independent_read(pending);
         if self.topology.is_mixed() {
             let words = released::request(request);
             let (args, resp) =
                 words.as_ref().map_or((request.args, request.resp), |(args, resp)| (args.as_args(), *resp));
             // That release knows no users.
             let request = Request { args, resp, user: UserId::NODE, ..*request };
-            queue.put(id.0, self.topology.version, &request, stay, now);
+            queue.put(id.0, self.topology.version, &request, stay, now, false);
         } else {
-            queue.put(id.0, self.topology.version, request, stay, now);
+            queue.put(id.0, self.topology.version, request, stay, now, is_independent);
         }
         self.set_state(id, State::Sent(Sent { peer, at, waits: false }));
         self.node.stats.forwarded.add(1);

@@ -128,13 +128,19 @@ impl Router {
         if !std::mem::replace(&mut pending.was_unrouted, true) {
             let (asker, may_wait) = (pending.asker, pending.request.as_request().may_wait());
             let (bytes, has_come) = (pending.bytes, matches!(pending.state, State::Moving));
+            let may_write = pending.request.command.may_write();
             let is_full = self.pending.unrouted.len() >= UNROUTED_LIMIT
                 || self.pending.unrouted_bytes + bytes > UNROUTED_BYTES_LIMIT;
-            if has_come && is_full {
+            let is_throttled = self.is_under_backpressure(id);
+            if has_come && is_full && !is_throttled {
                 let text = "CLUSTERDOWN Too many requests wait for shards without a primary";
                 return self.finish(id, CommandError::other(text).into());
             }
-            self.node.stats.held.add(1);
+            if !is_throttled {
+                self.node.stats.held.add(1);
+            } else if may_write {
+                self.node.stats.throttled.add(1);
+            }
             if may_wait {
                 self.tell_that_it_waits(asker, false, None);
             }
@@ -283,6 +289,9 @@ impl Router {
             None => {}
             Some(Ending::Served) => self.look_once_more(id),
             Some(ending) => return Some(pending.ended(ending).into()),
+        }
+        if self.now.boot >= stay.until && !stay.last_look && self.is_under_backpressure(id) {
+            self.pending.get_mut(id)?.stay.until = self.now.boot + HOLD_NS;
         }
         let pending = self.pending.get(id)?;
         let refusal = if self.node.lease.is_fenced() {

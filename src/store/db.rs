@@ -26,6 +26,7 @@ use ringfort_cluster::Epoch;
 use ringfort_protocol::Args;
 
 use super::{
+    copy::Positional,
     entry::{Entry, Expiry, Spot},
     evict::Access,
     feed::By,
@@ -565,6 +566,18 @@ impl<'k> Edit<'_, 'k> {
             self.shard.core.restore_mark(self.db, self.key, mark);
         }
         result
+    }
+
+    /// Tells the copies in progress of a change by position. Call it before the change is made.
+    #[inline]
+    pub(super) fn announce<'c>(&mut self, change: impl FnOnce() -> Positional<'c>) {
+        if !self.shard.core.copies.is_empty() {
+            let mut copies = std::mem::take(&mut self.shard.core.copies);
+            if let Some(value) = self.value() {
+                copies.translate(self.db, self.key.bytes, value, &change());
+            }
+            self.shard.core.copies = copies;
+        }
     }
 
     /// Makes a change that is neither logged nor worth a snapshot, so it does not count towards the `save` rules. It

@@ -118,6 +118,7 @@ impl Log {
 
     /// Notes that `reader` was sent the records up to this offset.
     pub fn advance_reader(&mut self, reader: Member, to: Offset) {
+        assert!(to.0 <= self.end, "a reader is never ahead of the log");
         self.readers.advance(reader, to.0, self.end);
     }
 
@@ -132,8 +133,8 @@ impl Log {
     }
 
     /// See [`Readers::drop_slow`].
-    pub(super) fn drop_slow_readers(&mut self, is_stalled: bool) {
-        self.readers.drop_slow(self.end, is_stalled);
+    pub(super) fn drop_slow_readers(&mut self, is_stalled: bool, progressing: &[Member]) {
+        self.readers.drop_slow(self.end, is_stalled, progressing);
     }
 
     /// Takes up to `limit` bytes from now on; 0 keeps none.
@@ -251,6 +252,10 @@ impl Log {
     /// Begins a chunk, whose first record has `len` bytes.
     #[cold]
     fn begin_chunk(&mut self, len: usize) {
+        debug_assert!(
+            self.last.bytes.is_empty() || self.last.begin + self.last.bytes.len() as u64 == self.end,
+            "the chunks of a log have no gaps"
+        );
         self.end_chunk();
         let usual = allocated((self.taken.min(self.limit) / CHUNKS).min(CHUNK));
         // A large record has a chunk for itself, so that it can go with the next one.
@@ -591,12 +596,12 @@ mod tests {
     #[test]
     fn a_reader_that_stalls_loses_its_records_until_it_has_caught_up() {
         let (mut log, _) = log_with_reader();
-        (0..10).for_each(|_| log.drop_slow_readers(false));
+        (0..10).for_each(|_| log.drop_slow_readers(false, &[]));
         log.limit(1_000);
         assert_eq!(log.start(), Offset(0), "a reader of a busy link gets more time");
         let (mut log, reader) = log_with_reader();
         let looks = (1..100).find(|_| {
-            log.drop_slow_readers(true);
+            log.drop_slow_readers(true, &[]);
             log.limit(1_000);
             log.taken() == 0
         });
@@ -606,6 +611,14 @@ mod tests {
         append(&mut log, &[b"SET", b"k", &[b'x'; 10_000]]);
         log.limit(1_000);
         assert_eq!(log.start(), end);
+    }
+
+    #[test]
+    fn a_reader_that_makes_progress_keeps_its_records() {
+        let (mut log, reader) = log_with_reader();
+        (0..100).for_each(|_| log.drop_slow_readers(true, &[reader]));
+        log.limit(1_000);
+        assert_eq!(log.start(), Offset(0));
     }
 
     #[test]

@@ -123,6 +123,13 @@ impl Outlines {
         shared.is_wasteful.store(after.is_wasteful, Relaxed);
     }
 
+    /// Counts a staged copy, which has grown or shrunk from `before` to `after` bytes.
+    pub(super) fn settle_staged(&self, before: usize, after: usize) {
+        for sum in [&self.used, &self.copied] {
+            sum.fetch_add(after.wrapping_sub(before), Relaxed);
+        }
+    }
+
     pub(super) fn used(&self) -> usize {
         self.used.load(Relaxed)
     }

@@ -1,7 +1,8 @@
 //! The replicas that a shard's log still has to be sent to.
 //!
 //! A log keeps the records that a reader was not sent yet, even beyond its limit: otherwise each large value would cost
-//! a full sync. A reader that falls behind loses this protection, so that a stalled replica cannot hold memory.
+//! a full sync. A reader that falls behind loses this protection, so that a stalled replica cannot hold memory. A replica
+//! with [backpressure](super::throttle) keeps it for as long as it makes progress.
 
 use ringfort_cluster::Member;
 use smallvec::SmallVec;
@@ -53,10 +54,10 @@ impl Readers {
         self.0.retain(|reader| reader.member != member);
     }
 
-    /// Drops the readers that lag for too long behind the `end` of the log.
-    pub(super) fn drop_slow(&mut self, end: u64, is_stalled: bool) {
+    /// Drops the readers that lag for too long behind the `end` of the log, except for those that are `progressing`.
+    pub(super) fn drop_slow(&mut self, end: u64, is_stalled: bool, progressing: &[Member]) {
         self.0.retain(|reader| {
-            if reader.sent >= reader.goal {
+            if reader.sent >= reader.goal || progressing.contains(&reader.member) {
                 (reader.goal, reader.misses) = (end, 0);
             } else {
                 reader.misses += if is_stalled { STALL_WEIGHT } else { 1 };

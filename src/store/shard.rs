@@ -10,6 +10,7 @@ use std::{
 };
 
 use ringfort_cluster::{Epoch, Member, Offset, ShardId, Version};
+use smallvec::SmallVec;
 
 use super::{
     copy::{Copies, Position},
@@ -29,6 +30,7 @@ use super::{
     quota::Quota,
     s3fifo::Admission,
     slot_rules::ShardRules,
+    throttle::Meter,
     transactions::Transactions,
     value::Object,
     waiting::Waiting,
@@ -85,6 +87,8 @@ pub struct Core {
     pub acked: Vec<(Member, Offset)>,
     /// The quotas of the replicas that this node feeds with it.
     pub(super) quotas: Vec<Arc<Quota>>,
+    /// The unsent part of its log, for each replica with backpressure.
+    pub(super) meters: SmallVec<[Meter; 1]>,
     /// Copies of it that are being made for other nodes.
     pub copies: Copies,
     /// Bytes that its entries take.
@@ -201,6 +205,7 @@ impl Shard {
             log: Log::default(),
             acked: Vec::new(),
             quotas: Vec::new(),
+            meters: SmallVec::new(),
             copies: Copies::default(),
             used: 0,
             used_by: [0; DATABASES as usize],
@@ -478,6 +483,24 @@ impl Shard {
             cleared.push(Cleared { bytes, database });
         }
         cleared
+    }
+
+    /// Exchanges the keys, the transactions and the slot rules with another copy of the shard. Roles and logs stay.
+    pub(super) fn swap_data(&mut self, other: &mut Self) {
+        use std::mem::swap;
+        assert_eq!((self.core.id, self.seed), (other.core.id, other.seed));
+        swap(&mut self.databases, &mut other.databases);
+        self.fullest.swap(&other.fullest);
+        let (ours, theirs) = (&mut self.core, &mut other.core);
+        swap(&mut ours.used, &mut theirs.used);
+        swap(&mut ours.used_by, &mut theirs.used_by);
+        swap(&mut ours.keys, &mut theirs.keys);
+        swap(&mut ours.deadlines, &mut theirs.deadlines);
+        swap(&mut ours.dated, &mut theirs.dated);
+        swap(&mut ours.rounds, &mut theirs.rounds);
+        swap(&mut ours.is_wasteful, &mut theirs.is_wasteful);
+        swap(&mut ours.transactions, &mut theirs.transactions);
+        swap(&mut ours.slot_rules, &mut theirs.slot_rules);
     }
 
     /// Empties a database, or all. Its content is dropped when the shard is [settled](super::Store::settle).

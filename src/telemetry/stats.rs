@@ -85,6 +85,10 @@ stats! {
     copies;
     /// Bytes that were sent in copies.
     copied_bytes;
+    /// Complete copies that were dropped during a full sync, for lack of memory.
+    dropped_copies;
+    /// Writes that waited for replicas to catch up.
+    throttled;
     /// Error replies to clients of this node.
     errors;
 }

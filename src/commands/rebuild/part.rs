@@ -12,12 +12,21 @@ use crate::{
     },
 };
 
+/// A part of a list ends after this many bytes. Finding its first element takes time, so it has many short elements.
+const LIST_BYTES: usize = 8 << 10;
+
 /// Passes the commands that add the next elements of a value to `emit`, and records in `sent` how far it got. Returns
 /// whether there are more elements.
 pub fn next_part(key: &[u8], value: Value<'_>, sent: &mut Sent, emit: &mut dyn FnMut(&[&[u8]])) -> bool {
     match (value, &mut *sent) {
         (Value::Big(Object::Stream(stream)), Sent::Before(start)) => {
-            match restore::entries(key, stream, *start, CHUNK_ELEMENTS, emit) {
+            match restore::entries(
+                key,
+                stream,
+                *start,
+                part_len(stream.heap_bytes(), stream.len() as usize),
+                emit,
+            ) {
                 Some(next) => *start = next,
                 None => {
                     end_stream(key, stream, emit);
@@ -39,14 +48,20 @@ pub fn next_part(key: &[u8], value: Value<'_>, sent: &mut Sent, emit: &mut dyn F
             *from = end;
             end < bytes.len()
         }
-        (value, Sent::Head { sent, left }) => {
+        (value, Sent::Head(sent)) => {
             let Some(list) = ListRef::of(value) else { return false };
-            let mut chunk = Chunk::new(b"RPUSH", key, emit);
-            list.iter_from(*sent).take(CHUNK_ELEMENTS).for_each(|item| chunk.add([item]));
+            let (mut chunk, mut bytes) = (Chunk::new(b"RPUSH", key, emit), 0);
+            for item in list.iter_from(*sent) {
+                chunk.add([item]);
+                *sent += 1;
+                // An element also takes some bytes of framing.
+                bytes += item.as_bytes(&mut itoa::Buffer::new()).len() + 8;
+                if bytes >= LIST_BYTES {
+                    break;
+                }
+            }
             chunk.end();
-            *sent = list.len().min(*sent + CHUNK_ELEMENTS);
-            *left = list.len() - *sent;
-            *left > 0
+            *sent < list.len()
         }
         (Value::Big(object), Sent::Below(from)) => {
             let next = next_elements(key, object, *from, emit);
@@ -61,20 +76,27 @@ pub fn next_part(key: &[u8], value: Value<'_>, sent: &mut Sent, emit: &mut dyn F
     }
 }
 
+/// How many elements one part has, for a collection of `len` elements that takes `bytes` bytes.
+fn part_len(bytes: usize, len: usize) -> usize {
+    (CHUNK_BYTES.saturating_mul(len) / bytes.max(1)).clamp(1, CHUNK_ELEMENTS)
+}
+
 /// Adds the next elements of a set, a hash or a sorted set, in the order of their hashes, from the hash `from` on.
 /// Returns the hash at which the next part begins; `None` at the end.
 fn next_elements(key: &[u8], object: &Object, from: u32, emit: &mut dyn FnMut(&[&[u8]])) -> Option<u32> {
     match object {
         Object::Set(set) => {
             let mut chunk = Chunk::new(b"SADD", key, emit);
-            let next = set.scan(from, CHUNK_ELEMENTS, |member| chunk.add([Item::Bytes(member)]));
+            let next = set.scan(from, part_len(object.heap_bytes(), set.len()), |member| {
+                chunk.add([Item::Bytes(member)])
+            });
             chunk.end();
             next
         }
         Object::Hash(hash) => {
             let mut dated = Vec::new();
             let mut chunk = Chunk::new(b"HSET", key, emit);
-            let next = hash.scan(from, CHUNK_ELEMENTS, |parts| {
+            let next = hash.scan(from, part_len(object.heap_bytes(), hash.len()), |parts| {
                 chunk.add([Item::Bytes(parts.field), Item::Bytes(parts.value)]);
                 dated.extend(parts.deadline.map(|deadline| (parts.field, deadline)));
             });
@@ -85,7 +107,9 @@ fn next_elements(key: &[u8], object: &Object, from: u32, emit: &mut dyn FnMut(&[
         }
         Object::ZSet(zset) => {
             let mut chunk = Chunk::new(b"ZADD", key, emit);
-            let next = zset.scan(from, CHUNK_ELEMENTS, |member, score| chunk.add_scored(score, member));
+            let next = zset.scan(from, part_len(object.heap_bytes(), zset.len()), |member, score| {
+                chunk.add_scored(score, member)
+            });
             chunk.end();
             next
         }

@@ -10,6 +10,7 @@
 
 mod left;
 mod part;
+mod positional;
 
 use ringfort_cluster::Member;
 use serde::{Deserialize, Serialize};
@@ -17,11 +18,12 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     left::{Id, LeftOut},
     part::{Part, Sent},
+    positional::Positional,
 };
-use super::{Key, Value};
+use super::{Key, Value, log::put_record};
 
-/// How many bytes may wait for one copy. With more, its link does not keep up with the writes, and the copy begins
-/// anew.
+/// How many bytes may wait for one copy. If a command finds more, the link does not keep up with the writes, and
+/// the copy starts over. The effects of a single command may exceed the limit.
 pub const COPY_BACKLOG_LIMIT: usize = 64 << 20;
 
 /// A point in the order in which a shard is walked.
@@ -52,13 +54,15 @@ pub struct Copy {
     pub overrun: bool,
     /// The steps that it has taken.
     pub steps: u64,
+    /// Whether the backlog exceeded its limit after the last command.
+    was_full: bool,
 }
 
 impl Copy {
     /// A copy that begins at the first slot of its shard.
     pub fn new(to: Member, first_slot: u16) -> Self {
         let at = Some(Position { slot: first_slot, db: 0, hash: 0 });
-        Self { to, at, parts: Vec::new(), left_out: None, backlog: Vec::new(), overrun: false, steps: 0 }
+Self { to, at, parts: Vec::new(), left_out: None, backlog: Vec::new(), overrun: false, steps: 0, was_full: false }
     }
 
     /// Takes notice of a value that the walk visits. Returns whether it is a large one, which does not go to the copy now.
@@ -90,21 +94,27 @@ impl Copy {
         self.at.is_none() && self.parts.is_empty() && !has_refused
     }
 
+    /// Takes the records that wait to be sent.
+    pub fn take_backlog(&mut self) -> Vec<u8> {
+        self.was_full = false;
+        std::mem::take(&mut self.backlog)
+    }
+
     fn add(&mut self, record: &[u8]) {
-        if self.overrun {
-            return;
-        }
-        self.backlog.extend_from_slice(record);
-        if self.backlog.len() > COPY_BACKLOG_LIMIT {
+        if self.was_full {
             self.overrun = true;
             self.backlog = Vec::new();
+        }
+        if !self.overrun {
+            self.backlog.extend_from_slice(record);
         }
     }
 
     /// Whether the copy needs an effect on this key, or on all keys if that is `None`.
-    fn sees<'c>(&mut self, db: u8, key: Option<Key<'_>>, effect: impl Iterator<Item = &'c [u8]>) -> bool {
+    fn sees<'c>(&mut self, db: u8, key: Option<Key<'_>>, mut effect: impl Iterator<Item = &'c [u8]>) -> bool {
         let Some(key) = key else {
-            self.parts.iter_mut().for_each(|part| part.is_spoiled = true);
+            let is_on_one_db = effect.next().is_some_and(|name| name.eq_ignore_ascii_case(b"FLUSHDB"));
+            self.parts.iter_mut().for_each(|part| part.is_spoiled |= !is_on_one_db || part.db == db);
             self.left_out.iter_mut().for_each(LeftOut::sees_all);
             return true;
         };
@@ -140,6 +150,23 @@ impl Copies {
         for copy in &mut self.0 {
             copy.overrun = true;
             copy.backlog = Vec::new();
+        }
+    }
+
+    /// Checks the backlogs against their limit. Call it after each command.
+    #[inline]
+    pub(super) fn settle(&mut self) {
+        self.0.iter_mut().for_each(|copy| copy.was_full = copy.backlog.len() > COPY_BACKLOG_LIMIT);
+    }
+
+    /// Passes a change by position to the copies that have a part of the value. Call it before the change is made.
+    pub(super) fn translate(&mut self, db: u8, key: &[u8], value: Value<'_>, change: &Positional<'_>) {
+        for copy in &mut self.0 {
+            let part = copy.parts.iter_mut().find(|part| part.db == db && *part.key == *key);
+            let Some(part) = part.filter(|part| !part.is_spoiled) else { continue };
+            let mut records = Vec::new();
+            part.translate(value, change, &mut |effect| put_record(&mut records, db, effect.iter().copied()));
+            copy.add(&records);
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! Until all parts were sent, the copy has only some of the elements. Effects that name the elements which they change
 //! go to the copy, whether it has these elements yet or not: elements that are sent later replace what such an effect
-//! has left. Effects that depend on other elements would have another result there. They spoil the copy, and the value
-//! is sent anew.
+//! has left. Changes by rank or index would have another result there, so they are [translated](super::positional). Only
+//! an effect that replaces the value spoils the copy, which then starts over with the new value.
 
 use crate::store::{
     objects::{list::ListRef, stream::StreamId},
@@ -16,17 +16,19 @@ const LARGE: usize = 64 << 10;
 /// Strings of at least this many bytes are copied in parts.
 const LONG: usize = 1 << 20;
 
-/// A value that was spoiled this often is sent as a whole: otherwise a busy one might never be complete.
+/// A value that was replaced this often is sent as a whole: otherwise it might never be complete. That costs no more than
+/// the command that replaced it, which has logged the whole value.
 const PATIENCE: u8 = 3;
 
 /// Effects on sets, hashes and sorted sets that name the elements which they change. Effects that depend on scores are
 /// not among them: members that were not sent yet may have other scores in the copy.
-const ON_ELEMENTS: [&[u8]; 11] = [
+const ON_ELEMENTS: [&[u8]; 12] = [
     b"SADD",
     b"SREM",
     b"HSET",
     b"HMSET",
     b"HSETNX",
+    b"HSETEX",
     b"HDEL",
     b"HINCRBY",
     b"HPEXPIREAT",
@@ -34,6 +36,14 @@ const ON_ELEMENTS: [&[u8]; 11] = [
     b"ZADD",
     b"ZREM",
 ];
+
+/// Effects on sorted sets that the copy gets in translated form.
+const ON_RANKS: [&[u8]; 5] =
+    [b"ZREMRANGEBYRANK", b"ZREMRANGEBYSCORE", b"ZREMRANGEBYLEX", b"ZPOPMIN", b"ZPOPMAX"];
+
+/// Effects on lists that the copy gets in translated form.
+const ON_LISTS: [&[u8]; 10] =
+    [b"LPUSH", b"LPUSHX", b"RPUSH", b"RPUSHX", b"LPOP", b"RPOP", b"LMOVE", b"LSET", b"LREM", b"LTRIM"];
 
 /// Effects on streams that do not change entries which were sent, or change only what is sent after all entries.
 const ON_STREAMS: [&[u8]; 11] = [
@@ -58,13 +68,8 @@ const ON_STRINGS: [&[u8]; 3] = [b"APPEND", b"SETRANGE", b"SETBIT"];
 pub enum Sent {
     /// Of a set, a hash or a sorted set: the elements whose hashes are below this one.
     Below(u32),
-    /// Of a list: the first elements, from the head on.
-    Head {
-        /// Elements that were sent.
-        sent: usize,
-        /// Elements that were not.
-        left: usize,
-    },
+    /// Of a list: this many elements, from the head on.
+    Head(usize),
     /// Of a stream: the entries before this one.
     Before(StreamId),
     /// Of a string: this many of the first bytes.
@@ -77,10 +82,8 @@ impl Sent {
         match value {
             Value::Big(Object::Stream(_)) => Self::Before(StreamId::MIN),
             Value::Shared(_) => Self::Bytes(0),
-            value => match ListRef::of(value) {
-                Some(list) => Self::Head { sent: 0, left: list.len() },
-                None => Self::Below(0),
-            },
+            value if ListRef::of(value).is_some() => Self::Head(0),
+            _ => Self::Below(0),
         }
     }
 }
@@ -98,18 +101,27 @@ pub struct Part {
     pub is_spoiled: bool,
     /// How often the value was spoiled.
     spoiled: u8,
+    /// Whether the copy needs the `LINSERT` that is logged next.
+    pub(super) needs_insert: bool,
 }
 
 impl Part {
     /// Begins to copy a value in parts; `None` if it is too small for that.
     pub fn begin(db: u8, key: &[u8], value: Value<'_>) -> Option<Self> {
         let sent = Sent::nothing(value);
-        is_large(value).then(|| Self { db, key: key.into(), sent, is_spoiled: false, spoiled: 0 })
+        is_large(value).then(|| Self {
+            db,
+            key: key.into(),
+            sent,
+            is_spoiled: false,
+            spoiled: 0,
+            needs_insert: false,
+        })
     }
 
     /// A part that is to begin anew, for a value of which the copy has nothing that is right.
     pub fn spoiled(db: u8, key: Box<[u8]>) -> Self {
-        Self { db, key, sent: Sent::Below(0), is_spoiled: true, spoiled: 0 }
+        Self { db, key, sent: Sent::Below(0), is_spoiled: true, spoiled: 0, needs_insert: false }
     }
 
     /// Begins anew with the value that the key has now. Returns `false` if that is to be sent as a whole.
@@ -121,6 +133,7 @@ impl Part {
 
     /// Whether the copy needs an effect on the value. Marks the value as spoiled if the copy cannot follow it.
     pub(super) fn sees<'c>(&mut self, mut effect: impl Iterator<Item = &'c [u8]>) -> bool {
+        let needs_insert = std::mem::take(&mut self.needs_insert);
         if self.is_spoiled {
             return false;
         }
@@ -132,28 +145,22 @@ impl Part {
         }
         let sees = match &mut self.sent {
             Sent::Below(_) if is_among(&ON_ELEMENTS) => Some(true),
+            Sent::Below(_) if is_among(&ON_RANKS) => Some(false),
             Sent::Before(_) if is_among(&[b"XDEL", b"stream.trimmed"]) => Some(true),
             Sent::Before(_) if is_among(&ON_STREAMS) => Some(false),
-            Sent::Bytes(_) if is_among(&ON_STRINGS) => Some(true),
-            Sent::Head { sent, left } => {
-                let mut words = effect.skip(1);
-                let is_push = is_among(&[b"LPUSH", b"LPUSHX", b"RPUSH", b"RPUSHX"]);
-                let is_pop = is_among(&[b"LPOP", b"RPOP"]);
-                let count = if is_push { Some(words.by_ref().count()) } else { count(words.next()) };
-                let is_at_head = name.first().is_some_and(|first| first.eq_ignore_ascii_case(&b'L'));
-                // Whether the end of the list that is changed belongs to the elements that were sent.
-                let is_sent = if is_at_head { *sent > 0 } else { *left == 0 && *sent > 0 };
-                let part = if is_sent { sent } else { left };
-                let changed = match count {
-                    Some(count) if is_push => part.checked_add(count),
-                    Some(count) if is_pop => part.checked_sub(count),
-                    _ => None,
-                };
-                changed.map(|len| {
-                    *part = len;
-                    is_sent
-                })
+            // After an id below the cursor, new entries could be missed.
+            Sent::Before(cursor) if is_among(&[b"XSETID"]) => {
+                effect.nth(1).and_then(stream_id).filter(|last| *last >= *cursor).map(|_| false)
             }
+            Sent::Bytes(_) if is_among(&ON_STRINGS) => Some(true),
+            Sent::Bytes(sent) if is_among(&[b"BITFIELD"]) => {
+                // A field across the cursor is computed from bytes that the copy lacks. Each operation has three or more
+                // arguments, and can carry the error up to eight bytes further back. These bytes are sent again.
+                *sent = sent.saturating_sub(effect.count() / 3 * 8);
+                Some(true)
+            }
+            Sent::Head(_) if is_among(&ON_LISTS) => Some(false),
+            Sent::Head(_) if is_among(&[b"LINSERT"]) => Some(needs_insert),
             _ => None,
         };
         self.is_spoiled = sees.is_none();
@@ -170,7 +177,9 @@ pub(super) fn is_large(value: Value<'_>) -> bool {
     }
 }
 
-/// How many elements a pop removes: one if it names no number.
-fn count(word: Option<&[u8]>) -> Option<usize> {
-    word.map_or(Some(1), |word| std::str::from_utf8(word).ok()?.parse().ok())
+/// Parses `ms-seq` or `ms`.
+fn stream_id(word: &[u8]) -> Option<StreamId> {
+    let text = std::str::from_utf8(word).ok()?;
+    let (ms, seq) = text.split_once('-').unwrap_or((text, "0"));
+    Some(StreamId { ms: ms.parse().ok()?, seq: seq.parse().ok()? })
 }

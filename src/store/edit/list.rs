@@ -4,6 +4,7 @@
 
 use crate::store::{
     Edit, Encoding, Object, Value,
+    copy::Positional,
     objects::list::{self, End, List, NodeLimit},
     packed::{self, Encoded, HEAD},
 };
@@ -47,6 +48,9 @@ pub fn push<'t>(
     texts: impl ExactSizeIterator<Item = &'t [u8]> + DoubleEndedIterator + Clone,
     limit: NodeLimit,
 ) -> usize {
+    if end == End::Front {
+        entry.announce(|| Positional::PushFront(texts.clone().collect()));
+    }
     let Some((count, len)) = small(entry) else {
         return large(entry, |list| {
             texts.for_each(|text| list.push(end, text, limit));
@@ -90,6 +94,7 @@ pub fn remove(entry: &mut Edit<'_, '_>, from: usize, count: usize, limit: NodeLi
     if count == 0 {
         return;
     }
+    entry.announce(|| Positional::Remove(from..from.saturating_add(count)));
     match small(entry) {
         None => {
             large(entry, |list| list.remove(from, count));
@@ -116,6 +121,7 @@ pub fn take(entry: &mut Edit<'_, '_>, end: End, count: usize, limit: NodeLimit) 
 
 /// Replaces the element at `index`, which exists.
 pub fn set(entry: &mut Edit<'_, '_>, index: usize, text: &[u8], limit: NodeLimit) {
+    entry.announce(|| Positional::Set(index, text));
     match small(entry) {
         Some((count, len)) if limit.allows(len + text.len(), count) => {
             let range = packed::range_of(run(entry), index, 1);
@@ -130,6 +136,7 @@ pub fn set(entry: &mut Edit<'_, '_>, index: usize, text: &[u8], limit: NodeLimit
 
 /// Inserts an element before the one at `index`, or at the end of a list of `index` elements. Returns the length.
 pub fn insert(entry: &mut Edit<'_, '_>, index: usize, text: &[u8], limit: NodeLimit) -> usize {
+    entry.announce(|| Positional::Insert(index));
     match small(entry) {
         Some((count, len)) => {
             if limit.allows(len + text.len(), count + 1) {
@@ -156,6 +163,7 @@ pub fn remove_equal(
     from: End,
     limit: NodeLimit,
 ) -> usize {
+    entry.announce(|| Positional::RemoveEqual(text, most, from));
     let Some((count, len)) = small(entry) else {
         let change = |object: &mut Object| match object {
             Object::List(list) => list.remove_equal(text, most, from, limit),

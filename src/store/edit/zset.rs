@@ -7,6 +7,7 @@ use ringfort_protocol::number::{self, DoubleText};
 
 use crate::store::{
     Edit, Encoding, Object,
+    copy::Positional,
     objects::zset::{ZSet, ZSetRef, compare, packed_score},
     packed::{self, Encoded},
 };
@@ -183,6 +184,7 @@ pub fn remove(edit: &mut Edit<'_, '_>, member: &[u8]) -> bool {
 
 /// Removes the members with these ranks, as far as there are any. Returns how many there were.
 pub fn remove_ranks(edit: &mut Edit<'_, '_>, ranks: Range<usize>) -> usize {
+    edit.announce(|| Positional::RemoveRanks(ranks.clone()));
     let Some(view) = edit.value().and_then(ZSetRef::of) else {
         return 0;
     };

@@ -1,0 +1,38 @@
+//! Adds an event when this node has dropped complete copies of shards to make room for a full sync.
+
+use std::{sync::Arc, time::Duration};
+
+use ringfort_cluster::events::Kind;
+
+use super::Control;
+use crate::runtime::ticks;
+
+/// How often the count is read.
+const CHECK: Duration = Duration::from_millis(500);
+
+/// The least time between two events.
+const QUIET: Duration = Duration::from_secs(30);
+
+impl Control {
+    /// Watches the count of dropped copies for as long as the node runs.
+    pub(super) async fn report_dropped_copies(self: Arc<Self>) {
+        let mut reported = 0;
+        loop {
+            ticks::tick(CHECK).await;
+            let count = self.node.stats.dropped_copies.get();
+            // `CONFIG RESETSTAT` restarts the count.
+            let dropped = count.checked_sub(reported).unwrap_or(count);
+            reported = count;
+            if dropped == 0 {
+                continue;
+            }
+            let text = format!(
+                "has no memory to keep the old copy of a shard during a full sync ({dropped} dropped): such a shard is lost \
+                 if its primary fails before the sync ends; raise maxmemory to avoid that"
+            );
+            let kind = if self.node.topology.load().uses_capacity() { Kind::Memory } else { Kind::Note };
+            self.note_about_self(kind, &text);
+            tokio::time::sleep(QUIET).await;
+        }
+    }
+}

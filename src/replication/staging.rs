@@ -1,0 +1,67 @@
+//! A full sync that is received beside the replica's old copy of the shard.
+//!
+//! The old copy stays in the store with its own epoch and offset, so it can still be read and promoted. The new one replaces
+//! it in one step. Both count as memory of the node. If they do not fit together, the old copy is dropped early.
+
+use std::sync::Arc;
+
+use ringfort_cluster::{Epoch, ShardId};
+
+use super::apply::Applier;
+use crate::{
+    node::Node,
+    store::{Core, Role, Shard},
+};
+
+/// The incomplete new copy of a shard.
+pub(super) struct Staged {
+    node: Arc<Node>,
+    shard: Box<Shard>,
+    epoch: Epoch,
+}
+
+impl Staged {
+    /// An empty copy of a shard in this epoch.
+    pub(super) fn new(node: Arc<Node>, id: ShardId, epoch: Epoch) -> Self {
+        Self { shard: Box::new(node.store.new_staged(id)), node, epoch }
+    }
+
+    /// The epoch of the new copy.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Whether it may still replace the `old` copy. It was begun by connection number `sink`.
+    pub(super) fn is_wanted(&self, old: &Core, sink: u64) -> bool {
+        old.role == Role::Replica && old.fed_by == sink && self.epoch >= old.epoch.max(old.refuses_below)
+    }
+
+    /// Applies records of the full sync. Returns whether all could be applied.
+    pub(super) fn apply(&mut self, applier: &mut Applier, records: &[u8]) -> bool {
+        let is_sound = applier.apply(&self.node, &mut self.shard, records);
+        self.node.store.settle_staged(&mut self.shard);
+        is_sound
+    }
+
+    /// Whether the node stays within its memory limit when the new copy is as large as the `old` one.
+    pub(super) fn fits_beside(&self, old: &Core) -> bool {
+        let gauge = self.node.memory.gauge(&self.node.store, &self.node.config.load());
+        let to_come = old.used.saturating_sub(self.shard.core.used) as u64;
+        old.used == 0 || gauge.kept.saturating_add(to_come) <= gauge.limit
+    }
+
+    /// Replaces the `old` copy by what was received so far. The shard is incomplete until the caller says otherwise.
+    pub(super) fn install(mut self, old: &mut Shard) {
+        assert!(old.core.role == Role::Replica, "a full sync replaces only a replica");
+        assert!(self.epoch >= old.core.epoch, "the epoch of a copy never decreases");
+        self.node.store.install_staged(old, &mut self.shard);
+        (old.core.role, old.core.epoch) = (Role::Absent, self.epoch);
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        self.node.store.drop_copy(&mut self.shard);
+        self.node.store.settle_staged(&mut self.shard);
+    }
+}

@@ -1,0 +1,318 @@
+//! Writers that are faster than replication, and replicas that need a full sync.
+
+use std::{cell::RefCell, rc::Rc, time::Duration};
+
+use crate::{
+    env::sim::{links, tcp},
+    sim::{self, Client, Cluster, Value},
+};
+
+const KIB: usize = 1 << 10;
+const MB: u64 = 1_000_000;
+
+/// The node whose shards are written to. It does not lead the council.
+const PRIMARY: usize = 1;
+
+/// A node that stays up.
+const OTHER: usize = 0;
+
+/// The logs of a node hold much less than the writers send.
+const SMALL_LOGS: [&str; 2] = ["--repl-backlog-size", "1000000"];
+
+#[derive(Clone, Copy, Debug)]
+enum Form {
+    Set,
+    Multi,
+    Script,
+}
+
+/// How a client writes.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    via: usize,
+    form: Form,
+    bytes: usize,
+    pipeline: usize,
+}
+
+const PLAIN: Load = Load { via: PRIMARY, form: Form::Set, bytes: 16 * KIB, pipeline: 4 };
+
+/// A client that overwrites one key with numbered values, until its node or the key's primary fails.
+#[derive(Clone)]
+struct Writer {
+    key: String,
+    /// When each write was acknowledged.
+    acked: Rc<RefCell<Vec<Duration>>>,
+    error: Rc<RefCell<Option<Value>>>,
+}
+
+impl Writer {
+    async fn start(cluster: &Cluster, key: &str, load: Load) -> Self {
+        let writer = Self { key: key.into(), acked: Rc::default(), error: Rc::default() };
+        let (client, running) = (cluster.connect(load.via).await, writer.clone());
+        drop(sim::spawn(async move { running.write(client, load).await }));
+        writer
+    }
+
+    async fn write(&self, mut client: Client, load: Load) -> Option<()> {
+        let padding = "x".repeat(load.bytes);
+        loop {
+            let (first, mut replies) = (self.count(), 1);
+            for number in first..first + load.pipeline {
+                let value = format!("{number:010}{padding}");
+                let set = ["SET", &self.key, &value];
+                let script = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", &self.key, &value];
+                let commands: &[&[&str]] = match load.form {
+                    Form::Set => &[&set],
+                    Form::Multi => &[&["MULTI"], &set, &["EXEC"]],
+                    Form::Script => &[&script],
+                };
+                replies = commands.len();
+                for command in commands {
+                    client.send(command).await.ok()?;
+                }
+            }
+            for _ in 0..load.pipeline {
+                for _ in 0..replies {
+                    if let error @ Value::Error(_) = client.receive().await.ok()? {
+                        *self.error.borrow_mut() = Some(error);
+                        return None;
+                    }
+                }
+                self.acked.borrow_mut().push(sim::now());
+            }
+        }
+    }
+
+    /// The number of acknowledged writes.
+    fn count(&self) -> usize {
+        assert_eq!(*self.error.borrow(), None);
+        self.acked.borrow().len()
+    }
+}
+
+fn limit_links(cluster: &Cluster, bytes_per_second: u64) {
+    cluster.nodes().for_each(|to| links::change(PRIMARY, to, |link| link.bandwidth = Some(bytes_per_second)));
+}
+
+fn hot_key(cluster: &Cluster) -> String {
+    cluster.find_key("hot", |key| cluster.primary_of(key) == Some(PRIMARY))
+}
+
+/// A counter of the primary's node.
+async fn metric(cluster: &Cluster, name: &str) -> f64 {
+    let (_, page) = cluster.get(PRIMARY, "/metrics").await.unwrap();
+    let line = page.lines().find(|line| !line.starts_with('#') && line.contains(name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+async fn full_syncs(cluster: &Cluster) -> f64 {
+    metric(cluster, "replication_copies_total").await
+}
+
+/// Overloads links of `rate` bytes a second, and cuts the primary's power. Returns the age of the oldest acknowledged write
+/// that is lost, and how many are lost.
+async fn overload(flags: &[&str], rate: u64, is_spread: bool, load: Load) -> (Duration, usize) {
+    let cluster = Cluster::of(3, &[&SMALL_LOGS, flags].concat()).await;
+    let mut keys = if is_spread { cluster.key_of_each_shard("key") } else { vec![hot_key(&cluster)] };
+    keys.retain(|key| cluster.primary_of(key) == Some(PRIMARY));
+    limit_links(&cluster, rate);
+    let (syncs, mut writers) = (full_syncs(&cluster).await, Vec::new());
+    for key in &keys {
+        writers.push(Writer::start(&cluster, key, load).await);
+    }
+    sim::sleep(1_500).await;
+    assert_eq!(full_syncs(&cluster).await, syncs, "{load:?}: a replica has fallen off the log");
+    let counts: Vec<usize> = writers.iter().map(Writer::count).collect();
+    assert!((counts.iter().sum::<usize>() * load.bytes) as u64 > rate, "{load:?}: only {counts:?} writes");
+    assert!(!counts.contains(&0), "{load:?}: a writer starves: {counts:?}");
+    let failed = sim::now();
+    cluster.power_off(PRIMARY);
+    let (mut client, mut age, mut lost) = (cluster.connect(OTHER).await, Duration::ZERO, 0);
+    sim::until(10_000, "the keys are served", async || {
+        keys.iter().all(|key| cluster.primary_of(key).is_some_and(|node| node != PRIMARY))
+    })
+    .await;
+    for (writer, count) in writers.iter().zip(counts) {
+        let head = client.call(&["GETRANGE", &writer.key, "0", "9"]).await;
+        let kept = head.text().unwrap().parse::<usize>().map_or(0, |number| number + 1);
+        if kept < count {
+            age = age.max(failed - writer.acked.borrow()[kept]);
+            lost += count - kept;
+        }
+    }
+    (age, lost)
+}
+
+fn loses_at_most_100_ms(flags: &[&str], rate: u64, is_spread: bool, load: Load) {
+    sim::run(1, async || {
+        let (age, lost) = overload(flags, rate, is_spread, load).await;
+        assert!(age <= Duration::from_millis(100), "{load:?}: {lost} writes are lost, up to {age:?} old");
+    });
+}
+
+#[test]
+fn overload_puts_at_most_100_ms_of_writes_at_risk() {
+    loses_at_most_100_ms(&[], 4 * MB, false, PLAIN);
+    loses_at_most_100_ms(&[], MB / 2, false, Load { bytes: 200, pipeline: 50, ..PLAIN });
+    loses_at_most_100_ms(&["--threads", "2"], 10 * MB, true, Load { bytes: 256 * KIB, pipeline: 1, ..PLAIN });
+}
+
+#[test]
+fn scripts_and_transactions_are_slowed_too() {
+    loses_at_most_100_ms(&[], 4 * MB, true, Load { form: Form::Multi, ..PLAIN });
+    loses_at_most_100_ms(&[], 4 * MB, false, Load { form: Form::Script, ..PLAIN });
+}
+
+#[test]
+fn writers_are_slowed_near_the_memory_limit() {
+    let flags = ["--maxmemory", "2000000", "--maxmemory-policy", "allkeys-lru"];
+    loses_at_most_100_ms(&flags, 4 * MB, true, PLAIN);
+}
+
+#[test]
+fn values_that_take_long_to_send_are_at_risk_one_at_a_time() {
+    sim::run(1, async || {
+        let load = Load { bytes: 4_000 * KIB, pipeline: 1, ..PLAIN };
+        let (_, lost) = overload(&[], 10 * MB, false, load).await;
+        assert!(lost <= 2, "{lost} writes are lost");
+    });
+}
+
+#[test]
+fn forwarded_writes_are_slowed_and_reads_pass_them() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &SMALL_LOGS).await;
+        let key = hot_key(&cluster);
+        let replica = cluster.replicas_of(&key)[0];
+        let via = 3 - PRIMARY - replica;
+        links::change(PRIMARY, replica, |link| link.bandwidth = Some(2 * MB));
+        let writer = Writer::start(&cluster, &key, Load { via, pipeline: 64, ..PLAIN }).await;
+        let mut readers = [cluster.connect(PRIMARY).await, cluster.connect(via).await];
+        for _ in 0..30 {
+            sim::sleep(50).await;
+            for reader in &mut readers {
+                let began = sim::now();
+                assert!(matches!(reader.call(&["STRLEN", &key]).await, Value::Integer(_)));
+                assert!(
+                    sim::now() - began < Duration::from_millis(20),
+                    "a read took {:?}",
+                    sim::now() - began
+                );
+            }
+        }
+        let (written, lag) =
+            (writer.count() * PLAIN.bytes, metric(&cluster, "replication_lag_max_bytes").await);
+        assert!(written as u64 > 2 * MB && lag < 200_000.0, "{written} bytes written, {lag} behind");
+    });
+}
+
+#[test]
+fn a_hung_replica_holds_a_writer_up_only_briefly() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &SMALL_LOGS).await;
+        let key = hot_key(&cluster);
+        let writer = Writer::start(&cluster, &key, Load { pipeline: 1, ..PLAIN }).await;
+        sim::sleep(200).await;
+        cluster.pause_thread(cluster.replicas_of(&key)[0], "loop-0");
+        sim::sleep(600).await;
+        cluster.nodes().for_each(|node| cluster.resume(node));
+        sim::sleep(600).await;
+        let acked = [&writer.acked.borrow()[..], &[sim::now()]].concat();
+        let longest = acked.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+        assert!(longest < Duration::from_millis(150), "{longest:?}");
+    });
+}
+
+#[test]
+fn a_long_round_trip_does_not_limit_throughput() {
+    sim::run(1, async || {
+        tcp::set_buffers(8 << 20);
+        let cluster = Cluster::of(3, &["--lease-ms", "1000"]).await;
+        let key = hot_key(&cluster);
+        let replica = cluster.replicas_of(&key)[0];
+        for (from, to) in [(PRIMARY, replica), (replica, PRIMARY)] {
+            links::change(from, to, |link| link.delay = Duration::from_millis(40));
+        }
+        let writer = Writer::start(&cluster, &key, Load { pipeline: 1, ..PLAIN }).await;
+        sim::sleep(2_000).await;
+        let before = writer.count();
+        sim::sleep(500).await;
+        // A write and its reply take one to three milliseconds.
+        assert!(writer.count() - before > 160, "{} writes", writer.count() - before);
+    });
+}
+
+/// Fills one shard with 3 MB, and lets its replica fall off the log. Returns the keys, while the full sync crosses a slow link.
+async fn begin_full_sync(cluster: &Cluster) -> Vec<String> {
+    let tag = hot_key(cluster);
+    let keys: Vec<String> = (0..100).map(|number| format!("{{{tag}}}{number}")).collect();
+    let (mut client, value) = (cluster.connect(PRIMARY).await, "x".repeat(30_000));
+    for key in &keys {
+        assert_eq!(client.call(&["SET", key, &value]).await, "OK");
+    }
+    assert_eq!(client.call(&["WAIT", "1", "0"]).await, 1);
+    let (replica, copied) = (cluster.replicas_of(&tag)[0], metric(cluster, "copied_bytes_total").await);
+    let resumes = sim::now() + Duration::from_millis(700);
+    cluster.pause_thread(replica, "loop-0");
+    for key in keys.iter().cycle().take_while(|_| sim::now() < resumes) {
+        assert_eq!(client.call(&["SET", key, &value]).await, "OK");
+    }
+    limit_links(cluster, 2 * MB);
+    cluster.resume(replica);
+    let has_begun = async || metric(cluster, "copied_bytes_total").await > copied + 1e6;
+    sim::until(5_000, "a full sync is under way", has_begun).await;
+    keys
+}
+
+#[test]
+fn a_replica_keeps_its_old_copy_during_a_full_sync() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &SMALL_LOGS).await;
+        let keys = begin_full_sync(&cluster).await;
+        cluster.power_off(PRIMARY);
+        let mut client = cluster.connect(OTHER).await;
+        for key in &keys {
+            assert_eq!(client.call(&["STRLEN", key]).await, 30_000);
+        }
+    });
+}
+
+#[test]
+fn an_event_says_that_the_old_copy_had_to_go() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &["--maxmemory", "5000000"]).await;
+        begin_full_sync(&cluster).await;
+        let mut client = cluster.connect(OTHER).await;
+        sim::until(2_000, "there is an event", async || {
+            client
+                .call(&["RINGFORT", "EVENTS"])
+                .await
+                .text()
+                .unwrap()
+                .contains("no memory to keep the old copy")
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_full_sync_finishes_under_overload() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &SMALL_LOGS).await;
+        let keys = begin_full_sync(&cluster).await;
+        let (syncs, mut writers) = (full_syncs(&cluster).await, Vec::new());
+        for key in keys.iter().step_by(25) {
+            writers.push(Writer::start(&cluster, key, PLAIN).await);
+        }
+        sim::until(5_000, "the full sync ends", async || {
+            sim::sleep(50).await;
+            full_syncs(&cluster).await > syncs
+        })
+        .await;
+        assert!(writers.iter().all(|writer| writer.count() > 4), "the sync starves the writers");
+        let mut client = cluster.connect(PRIMARY).await;
+        assert_eq!(client.call(&["SET", &keys[1], "last"]).await, "OK");
+        assert_eq!(client.call(&["WAIT", "1", "500"]).await, 1);
+    });
+}
