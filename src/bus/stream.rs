@@ -44,6 +44,11 @@ impl Stream {
         Self { socket, channel: channel.map(RefCell::new), heard: Cell::default(), is_open: Cell::default() }
     }
 
+    /// How often something was read.
+    pub fn reads(&self) -> u64 {
+        self.heard.get()
+    }
+
     /// Waits until there may be something to read.
     pub async fn readable(&self) -> io::Result<()> {
         if self.channel.as_ref().is_some_and(|channel| channel.borrow().has_opened()) {

@@ -232,10 +232,14 @@ impl Connection {
         let ran_here = self.ran_here.replace(false);
         let mut session = self.session.borrow_mut();
         if ran_here && !serves {
+            // If the first unanswered command is still on its way to another node, it may yet run.
+            let is_settled = session.output.holes() == 0 || !session.output.ready().bytes.is_empty();
             session.output.withdraw();
             let text = "UNKNOWN This node lost its right to serve while it ran this; \
                         whether a write was applied is not known";
-            session.output.tail().error(&CommandError::other(text));
+            if is_settled {
+                session.output.tail().error(&CommandError::other(text));
+            }
             session.client.closing = true;
         }
         let mut unsent = self.unsent.borrow_mut();

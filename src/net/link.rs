@@ -8,9 +8,9 @@ use std::{
 };
 
 use ringfort_cluster::Version;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
-use super::EventLoop;
+use super::{EventLoop, link_watch};
 use crate::{
     bus::{Purpose, Stream},
     routing::{ConnKey, PeerIndex, PeerQueue, frame},
@@ -24,6 +24,9 @@ const RECONNECT: Duration = Duration::from_millis(20);
 /// Time that an attempt may take.
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 
+/// A link that keeps failing is logged this often.
+const LOG_AGAIN: Duration = Duration::from_secs(1);
+
 /// This loop's link to one peer.
 #[derive(Default)]
 pub(super) struct Link {
@@ -31,6 +34,10 @@ pub(super) struct Link {
     task: Task,
     /// The bytes that are charged for the input buffer.
     charged: Cell<usize>,
+    /// Why the last send failed.
+    send_error: Cell<Option<io::Error>>,
+    /// When a failure was last logged, and whether the recovery from it is still to be logged.
+    logged: Cell<Option<(Instant, bool)>>,
     /// Wakes the task that waits for the peer's node to be in the topology.
     pub(super) topology: Notify,
 }
@@ -62,7 +69,7 @@ impl Link {
             // What was not sent waits for the next owner; nobody would answer it here.
             return self.task.wake.notify_one();
         }
-        queue.send(|bytes| stream.try_write(bytes));
+        self.send_error.set(queue.send(|bytes| stream.try_write(bytes)));
         if queue.close {
             self.task.wake.notify_one();
         } else if !queue.out.is_empty() {
@@ -94,12 +101,31 @@ pub(super) async fn keep(of: Rc<EventLoop>, link: Rc<Link>, peer: PeerIndex) {
 pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: Connection) {
     let stream = Rc::new(Stream::new(stream));
     *link.stream.borrow_mut() = Some(Rc::clone(&stream));
-    of.with_router(|router| router.link_up(peer));
-    tokio::select! {
-        () = receive(of, link, peer, &stream) => {}
-        () = stream.lost(&of.bus, || of.address_of(peer)) => {}
+    of.with_router(|router| {
+        router.turn();
+        router.link_up(peer);
+    });
+    let node = of.router.borrow().peers[usize::from(peer)].node;
+    if let Some((at, true)) = link.logged.get() {
+        link.logged.set(Some((at, false)));
+        tracing::info!(%node, "the link to a node is up again");
+    }
+    let result = tokio::select! {
+        biased;
+        result = receive(of, link, peer, &stream) => result,
+        error = link_watch::failure(of, peer, &stream) => Err(error),
+        () = stream.lost(&of.bus, || of.address_of(peer)) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, "no answer, and no new connection"))
+        }
+    };
+    if let Err(cause) = result
+        && link.logged.get().is_none_or(|(at, _)| at.elapsed() >= LOG_AGAIN)
+    {
+        link.logged.set(Some((Instant::now(), true)));
+        tracing::warn!(%node, %cause, "the link to a node broke");
     }
     *link.stream.borrow_mut() = None;
+    link.send_error.set(None);
     of.account_common(&link.charged, 0);
     of.with_router(|router| {
         router.turn();
@@ -107,8 +133,8 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
     });
 }
 
-/// Takes replies from a peer until the link breaks or is to be closed.
-async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stream) {
+/// Takes replies from a peer until the link is to be closed, or breaks with an error.
+async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stream) -> io::Result<()> {
     let mut input = Vec::new();
     loop {
         let (closes, owes) = {
@@ -117,19 +143,14 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
             (queue.close, !queue.out.is_empty())
         };
         if closes {
-            return;
+            return link.send_error.take().map_or(Ok(()), Err);
         }
         link.task.awaits_room.set(owes);
         let mut more = false;
         tokio::select! {
-            ready = stream.readable() => match ready.and_then(|()| read(stream, of, &mut input)) {
-                Ok(filled) => more = filled,
-                Err(_) => return,
-            },
+            ready = stream.readable() => more = ready.and_then(|()| read(stream, of, &mut input))?,
             ready = stream.writable(), if owes => {
-                if ready.is_err() {
-                    return;
-                }
+                ready?;
                 link.flush(&mut of.router.borrow_mut().peers[usize::from(peer)]);
             }
             () = link.task.wake.notified() => {}
@@ -143,8 +164,7 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
         });
         of.account_common(&link.charged, input.capacity());
         if !sound {
-            tracing::error!("a peer sent bytes that are no reply; the link is closed");
-            return;
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the node sent bytes that are no reply"));
         }
         if more {
             tokio::task::yield_now().await;
@@ -158,7 +178,7 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
 fn read(stream: &Stream, of: &Rc<EventLoop>, input: &mut Vec<u8>) -> io::Result<bool> {
     let mut buffer = of.buffer.borrow_mut();
     match stream.try_read(&mut buffer) {
-        Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection")),
         Ok(n) => {
             input.extend_from_slice(&buffer[..n]);
             Ok(n == buffer.len())

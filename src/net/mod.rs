@@ -13,6 +13,7 @@ pub mod handshakes;
 mod held;
 mod idle;
 mod link;
+mod link_watch;
 pub mod listen;
 pub mod loading;
 mod send_queue;
@@ -309,6 +310,7 @@ impl EventLoop {
                 router.watch_lease();
                 router.publish();
                 router.drop_left_links();
+                router.tend_links();
                 router.settle_transactions();
                 router.retry_timed();
                 // Nodes of the release before this one know nothing of all this.
@@ -640,7 +642,7 @@ impl EventLoop {
         router.announce_changes();
         let ran = router.take_ran();
         let mut completions = std::mem::take(&mut router.completions);
-        let for_peers = std::mem::take(&mut router.peer_completions);
+        let for_peers = router.take_peer_completions();
         let for_control = std::mem::take(&mut router.for_control);
         let for_later = std::mem::take(&mut router.for_later);
         let waiting = std::mem::take(&mut router.waiting);

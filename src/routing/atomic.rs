@@ -200,7 +200,10 @@ impl Router {
             ids.dedup();
             let mut guards: Guards<'_> = ids.iter().map(|id| node.store.lock(*id)).collect();
             let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
-            if !is_served || is_held(&node, &guards, keys, is_of_all) {
+            if !is_served
+                || is_held(&node, &guards, keys, is_of_all)
+                || self.fence.stops(&node, request.command)
+            {
                 return Executed::NotServing;
             }
             if transaction.calls.iter().any(|call| self.takes_long_locked(&guards, call)) {

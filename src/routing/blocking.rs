@@ -25,7 +25,9 @@ use tokio::sync::Notify;
 use super::{
     Keys, LogPositions, Owned, Request, Router,
     execute::{is_held, settle},
+    journal::Journals,
     pending::{Answer, PendingId, State},
+    permit::Permit,
     workers::{Finished, Workers},
 };
 use crate::{
@@ -52,6 +54,7 @@ pub struct Parking {
     waiters: Mutex<HashMap<WaiterId, Arc<Waiter>, FxBuildHasher>>,
     mailboxes: Box<[Mailbox]>,
     pub(super) workers: Workers,
+    pub(super) journals: Journals,
 }
 
 /// Replies for waiters of one loop whom another one has served: one for each at most.
@@ -73,6 +76,8 @@ pub(super) struct Waiter {
     request: Arc<Owned>,
     /// Its shards, and in which epoch they were when it came.
     shards: SmallVec<[(ShardId, Epoch); 2]>,
+    /// The permit of its link, if it is a write of another node's client.
+    permit: Option<Arc<Permit>>,
     /// Cleared by whoever serves it or takes it out.
     waits: Mutex<bool>,
     /// When to run the request again although its keys have not changed, in Unix milliseconds; `u64::MAX`: never.
@@ -103,7 +108,8 @@ impl Parking {
     /// For a node of so many loops.
     pub fn new(loops: usize) -> Self {
         let mailboxes = (0..loops).map(|_| Mailbox::default()).collect();
-        Self { next: AtomicU64::new(1), waiters: Mutex::default(), mailboxes, workers: Workers::default() }
+        let (waiters, workers, journals) = Default::default();
+        Self { next: AtomicU64::new(1), waiters, mailboxes, workers, journals }
     }
 
     /// Passes what a worker has done on to the loop that needs it.
@@ -183,6 +189,7 @@ impl Router {
             pending: id,
             request: Arc::clone(&pending.request),
             shards: shards.iter().map(epoch).collect(),
+            permit: pending.needed_permit().cloned(),
             waits: Mutex::new(true),
             retry_at: AtomicU64::new(retry_at.unwrap_or(u64::MAX)),
         });
@@ -226,6 +233,16 @@ impl Router {
         if !due.is_empty() {
             self.ready.extend(due);
             self.serve_ready();
+        }
+    }
+
+    /// Marks the keys of a blocked request as changed, so that it is run again.
+    pub(super) fn recheck_blocked(&mut self, id: PendingId) {
+        if let Some(State::Blocked(waiter)) = self.pending.get(id).map(|pending| &pending.state) {
+            let (store, db) = (&self.node.store, waiter.request.db);
+            let ready =
+                |key: Key<'_>| Ready { shard: store.shard_of(key.slot), key: ChangedKey::new(db, key) };
+            self.put_off.extend(waiter.keys(store).map(ready));
         }
     }
 
@@ -334,7 +351,8 @@ impl Router {
                 return Next::NotServing;
             }
             let mut waits = lock(&waiter.waits);
-            if !*waits {
+            // Without a permit it keeps its place, and is checked again at the next renewal.
+            if !*waits || waiter.permit.as_ref().is_some_and(|permit| !permit.allows(&node)) {
                 return Next::Tried(id);
             }
             let request = waiter.request.as_request();
@@ -414,6 +432,9 @@ impl Router {
 
     /// Answers one who came by this loop and was served.
     fn answer_blocked(&mut self, id: PendingId, reply: Reply, written: LogPositions) {
+        let is_blocked =
+            self.pending.get(id).is_some_and(|pending| matches!(pending.state, State::Blocked(_)));
+        debug_assert!(is_blocked, "a served request was answered before");
         self.finish(id, Answer { reply: reply.into_bytes(), written, walked: None });
     }
 }

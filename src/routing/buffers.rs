@@ -7,9 +7,10 @@ use super::{
 };
 
 impl Router {
-    /// Bytes that are allocated for pending requests and for the requests that wait to be sent to other nodes.
+    /// Bytes that are allocated for pending requests, for requests that wait to be sent, and for journals.
     pub fn buffered(&self) -> usize {
-        self.pending.allocated() + self.peers.iter().map(|peer| peer.out.capacity()).sum::<usize>()
+        let queued: usize = self.peers.iter().map(|peer| peer.out.capacity()).sum();
+        self.pending.allocated() + queued + self.journal_bytes()
     }
 
     /// Frees memory that no request needs any more.

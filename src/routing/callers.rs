@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringfort_cluster::{Address, Incarnation, Member, NodeId, Topology, Version};
 use ringfort_protocol::{Args, Limits, Parsed, Parser, Span};
 
-use super::{Asker, ConnKey, Executed, Place, Request, Router, Seen, clients, frame};
+use super::{Asker, ConnKey, Executed, Place, Request, Router, Seen, clients, frame, link_control::Control};
 use crate::{
     clients::PortKind,
     commands::{self, Command, CommandError, Flags, Run},
@@ -19,6 +19,9 @@ const SPARE_REPLY_LIMIT: usize = 16 << 10;
 
 /// Bytes of replies after which [`Router::serve_frames`] leaves the remaining requests for its next call.
 const SERVED_LIMIT: usize = 1 << 20;
+
+/// The reply to a read is not kept for redelivery if it has more bytes than this: the copy would slow large reads down.
+const KEPT_READ_BYTES: usize = 4 << 10;
 
 /// What a node sends to say who sends requests by a link: followed by its id and its incarnation. Without a reply.
 pub(super) const CALLER: &[u8] = b"link.caller";
@@ -35,7 +38,10 @@ impl Router {
             !known.leaving
                 && (newest > incarnation || newest == incarnation && !self.topology.is_alive(caller))
         };
-        if self.topology.nodes.get(&node).is_some_and(is_over) {
+        let is_over = self.topology.nodes.get(&node).is_some_and(is_over);
+        let permit = self.admit_caller(conn, caller);
+        if is_over {
+            permit.revoke();
             self.dead.push(conn);
         } else {
             self.callers.insert(conn, caller);
@@ -58,10 +64,7 @@ impl Router {
         };
         let dead: Vec<ConnKey> =
             self.callers.iter().filter(|(_, caller)| has_died(caller)).map(|(conn, _)| *conn).collect();
-        for conn in dead {
-            self.forget_peer(conn);
-            self.dead.push(conn);
-        }
+        dead.into_iter().for_each(|conn| self.drop_caller(conn));
     }
 
     /// Runs the requests in the frames that have come whole on connection `conn` from a peer, and removes them from `input`.
@@ -70,6 +73,7 @@ impl Router {
     pub fn serve_frames(&mut self, conn: ConnKey, input: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
         let (mut used, full) = (0, out.len() + SERVED_LIMIT);
+        self.begin_frames(conn, out);
         let is_sound = loop {
             if out.len() >= full {
                 break true;
@@ -81,15 +85,21 @@ impl Router {
             let Ok(next) = frame::split(rest) else { break false };
             let Some((body, len)) = next else { break true };
             let Some(request) = frame::request(body) else { break false };
-            match batch.next(request.command) {
+            let (seen, start) = (batch.next(request.command), out.len());
+            let command = seen.as_ref().and_then(|seen| seen.command);
+            match seen {
                 Some(seen)
                     if request.version >= self.slot_rule_since
                         && self.serve_short(conn, &request, &seen, out) => {}
                 Some(seen) => self.serve_args(conn, &request, seen.args, out),
                 None => self.serve_odd(conn, &request, out),
             }
+            if out.len() - start > KEPT_READ_BYTES && command.is_some_and(|command| !command.may_write()) {
+                self.omit_reply(conn, request.id, out, start);
+            }
             used += len;
         };
+        self.end_frames(conn, out);
         batch.clear();
         self.batch = batch;
         outgoing::take_off(input, used);
@@ -160,6 +170,11 @@ impl Router {
         }
         if args.at(0) == CALLER {
             return self.note_caller(conn, args);
+        }
+        if request.id == frame::NO_REPLY
+            && let Some(control) = Control::parse(args)
+        {
+            return self.serve_control(conn, control, out);
         }
         if self.wait_for_older_peer(conn, request.id, args) {
             return;

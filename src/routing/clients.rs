@@ -48,7 +48,8 @@ impl Ending {
     /// Its name among nodes.
     pub(super) fn word(self) -> &'static [u8] {
         match self {
-            Self::TimedOut | Self::Gone => b"TIMEOUT",
+            Self::TimedOut => b"TIMEOUT",
+            Self::Gone => b"GONE",
             Self::Unblocked => b"ERROR",
             Self::Stopped => b"STOP",
             Self::Served => b"SERVED",
@@ -57,7 +58,7 @@ impl Ending {
 
     /// What has no name here ends as if its time were over.
     fn from_word(word: Option<&[u8]>) -> Self {
-        let known = [Self::Unblocked, Self::Stopped, Self::Served]
+        let known = [Self::Unblocked, Self::Stopped, Self::Gone, Self::Served]
             .into_iter()
             .find(|ending| Some(ending.word()) == word);
         known.unwrap_or(Self::TimedOut)
@@ -121,7 +122,10 @@ impl Router {
     /// A peer ends the wait of a request that it has sent.
     pub(super) fn end_for_peer(&mut self, conn: ConnKey, number: u32, args: Args<'_>) {
         if let Some(id) = self.of_peers.get(&(conn, number)).copied() {
-            self.end(id, Ending::from_word(args.get(1)));
+            let ending = Ending::from_word(args.get(1));
+            // A request that only waits for a renewal of its permit is still tried once, however short its timeout.
+            let is_tried = ending == Ending::TimedOut && self.awaits_permit(id);
+            self.end(id, if is_tried { Ending::Served } else { ending });
         }
     }
 
@@ -129,15 +133,6 @@ impl Router {
     /// more.
     pub fn forget_peer(&mut self, conn: ConnKey) {
         self.callers.remove(&conn);
-        let its: Vec<_> =
-            self.of_peers.range((conn, 0)..=(conn, u32::MAX)).map(|(at, id)| (*at, *id)).collect();
-        for (at, id) in its {
-            self.of_peers.remove(&at);
-            if let Some(pending) = self.pending.get_mut(id) {
-                pending.asker = Asker::Nobody;
-            }
-            self.end(id, Ending::Gone);
-        }
-        self.end_waiting_of(conn);
+        self.close_inbound(conn);
     }
 }

@@ -283,9 +283,9 @@ impl Router {
     ) -> Option<LogPositions> {
         let Single { command, handler, args, key, db, silent } = *single;
         let (random, access) = (self.dice.roll(), self.access(silent));
-        let Self { node, settings, now, logged, lookups, ready, .. } = self;
+        let Self { node, settings, now, logged, lookups, ready, fence, .. } = self;
         let mut guard = node.store.lock(node.store.shard_of(key.slot));
-        if !serves(node, *now, &guard) || guard.core.refuses(key) {
+        if !serves(node, *now, &guard) || guard.core.refuses(key) || fence.stops(node, command) {
             return None;
         }
         let before = Before::of(&guard);
@@ -328,7 +328,8 @@ impl Router {
         let mut guards: Guards<'_> = ids.iter().map(|id| node.store.lock(*id)).collect();
         let is_served = guards.iter().all(|shard| serves(&node, self.now, shard, request));
         let finds_keys = matches!(request.command.run, Run::External(_));
-        if !is_served || is_held(&node, &guards, keys, finds_keys) {
+        if !is_served || is_held(&node, &guards, keys, finds_keys) || self.fence.stops(&node, request.command)
+        {
             return Executed::NotServing;
         }
         let before: SmallVec<[_; USUAL_SHARDS]> = guards.iter().map(|guard| Before::of(guard)).collect();
@@ -399,7 +400,10 @@ impl Router {
         let mut guards: Guards<'_> = shards.iter().map(|id| node.store.lock(*id)).collect();
         let writes = request.command.flags.has(Flags::WRITE);
         let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
-        if !is_served || (writes && is_held(&node, &guards, &[], true)) {
+        if !is_served
+            || (writes && is_held(&node, &guards, &[], true))
+            || self.fence.stops(&node, request.command)
+        {
             return Executed::NotServing;
         }
         let mut written = LogPositions::new();

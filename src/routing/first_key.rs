@@ -124,14 +124,18 @@ async fn wait(steps: &Steps, request: &Arc<Owned>, keys: &Arc<[usize]>) -> Optio
         return None;
     }
     steps.end(&numbers, Ending::TimedOut).await;
-    let mut has_some = false;
+    let (mut has_some, mut unknown) = (false, None);
     for number in numbers {
         let answer = steps.reply(number).await;
         has_some |= !is_null(&answer.reply) && !is_error(&answer.reply);
+        if answer.reply.starts_with(b"-UNKNOWN ") {
+            unknown = Some(answer);
+        }
     }
     // What one had in time is taken, though the time is over before this node knows.
     match steps.ending() {
         Some(Ending::TimedOut) | None if has_some => None,
+        Some(Ending::TimedOut) if unknown.is_some() => unknown,
         ending => Some(ending.unwrap_or(Ending::TimedOut).reply(request.resp).into()),
     }
 }

@@ -42,6 +42,12 @@ const WAITING: u32 = u32::MAX - 1;
 /// The id of what is sent without wanting a reply: one that comes nevertheless is passed over, too.
 pub(super) const NO_REPLY: u32 = u32::MAX - 2;
 
+/// Stands for the id in a frame that is a [notice](super::link_control::Notice) about the link.
+pub(super) const NOTICE: u32 = u32::MAX - 3;
+
+/// Bytes of a reply frame before the reply, with one position in a log.
+pub(super) const REPLY_HEAD_BYTES: usize = 28;
+
 /// Positions in logs that a request has written up to.
 pub type LogPositions = SmallVec<[(ShardId, Epoch, Offset); 1]>;
 

@@ -15,6 +15,7 @@ use super::{
     blocking::Ready,
     execute::{is_held, settle},
     pending::Answer,
+    permit::Permit,
     scripts::{Habit, INLINE_NS},
     split::transaction,
     task::{Follows, Step, Steps},
@@ -67,20 +68,27 @@ impl Router {
 
     /// Takes shards out of the store for as long as this thread needs them; `None` if one is not served, or transactions
     /// hold any of their keys.
-    fn lend(&self, ids: &[ShardId], keys: &[Key<'_>]) -> Option<Vec<Shard>> {
+    fn lend(&self, ids: &[ShardId], keys: &[Key<'_>], permit: Option<&Permit>) -> Option<Vec<Shard>> {
         let mut guards: Guards<'_> = ids.iter().map(|id| self.node.store.lock(*id)).collect();
         let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
-        if !is_served || is_held(&self.node, &guards, keys, true) {
+        let is_permitted = permit.is_none_or(|permit| permit.allows(&self.node));
+        if !is_served || !is_permitted || is_held(&self.node, &guards, keys, true) {
             return None;
         }
         Some(guards.iter_mut().map(|guard| self.node.store.lend(guard)).collect())
     }
 
     /// Runs a request on shards that nobody else has meanwhile.
-    fn run_lent(&mut self, request: &Owned, ids: &[ShardId], (now, seed): (u64, u64)) -> Option<Done> {
+    fn run_lent(
+        &mut self,
+        request: &Owned,
+        ids: &[ShardId],
+        (now, seed): (u64, u64),
+        permit: Option<&Permit>,
+    ) -> Option<Done> {
         let view = request.as_request();
         let keys = self.keys(view.command, view.args);
-        let shards = self.lend(ids, &keys)?;
+        let shards = self.lend(ids, &keys, permit)?;
         let node = self.node.clone();
         let began = node.clock.boot();
         let transaction = transaction_of(&view);
@@ -152,12 +160,20 @@ fn transaction_of<'a>(request: &Request<'a>) -> Transaction<'a> {
 /// Runs a request on a worker.
 async fn run(steps: Steps, request: Arc<Owned>) -> Answer {
     let moment = steps.with(|router, _| (router.now.wall, router.dice.roll())).await;
+    let permit = steps.with(|router, id| router.pending.get(id)?.needed_permit().cloned()).await;
     let mut more = Vec::new();
     loop {
         let (asked, also) = (Arc::clone(&request), more.clone());
         let ids = steps.with(move |router, _| router.needed_with(&asked.as_request(), &also)).await;
-        let (asked, lent) = (Arc::clone(&request), ids.clone());
-        let Some(done) = steps.on_worker(move |worker| worker.run_lent(&asked, &lent, moment)).await else {
+        let (asked, lent, its_permit) = (Arc::clone(&request), ids.clone(), permit.clone());
+        let work = move |worker: &mut Router| worker.run_lent(&asked, &lent, moment, its_permit.as_deref());
+        let Some(done) = steps.on_worker(work).await else {
+            if let Some(permit) = permit.clone()
+                && !steps.with(move |router, _| permit.allows(&router.node)).await
+            {
+                // As a step, it waits for the renewal.
+                return steps.run((*request).clone()).await;
+            }
             if let Some(answer) = until_served(&steps, &request, &ids).await {
                 return answer;
             }

@@ -22,6 +22,7 @@ mod changes;
 mod clients;
 mod combine;
 mod coordinator;
+mod doubt;
 mod evicting;
 mod execute;
 mod expiring;
@@ -29,15 +30,21 @@ mod failures;
 mod first_key;
 pub mod frame;
 mod functions;
+mod inbound;
+mod invariants;
+mod journal;
 mod keyspace;
 mod layout;
+mod link_control;
 mod long;
 mod migrate;
 mod news;
 mod order;
+mod outbound;
 mod participant;
 mod peer;
 mod pending;
+mod permit;
 mod released;
 mod remote_clients;
 mod replicated;
@@ -84,6 +91,7 @@ pub use self::{
     blocking::Parking,
     execute::Executed,
     frame::LogPositions,
+    link_control::says_stalled,
     peer::PeerQueue,
     pending::PendingId,
     replicated::WaitFor,
@@ -280,8 +288,8 @@ pub struct Router {
     pub batch: Batch,
     /// Replies to be delivered to clients.
     pub completions: Vec<Completion>,
-    /// Replies to be delivered to peers.
-    pub peer_completions: Vec<PeerCompletion>,
+    /// Replies to be delivered to peers: see [`Router::take_peer_completions`].
+    peer_completions: Vec<PeerCompletion>,
     /// Commands for the control thread.
     pub for_control: Vec<(Asker, OwnedArgs)>,
     /// The client that runs a command here, if it is not to be told of its own changes.
@@ -339,6 +347,12 @@ pub struct Router {
     routes: Box<[Route]>,
     /// Who sends requests by a connection, once that is known.
     callers: HashMap<ConnKey, Member, FxBuildHasher>,
+    /// The permits and journals of these connections.
+    inbound: BTreeMap<ConnKey, inbound::Inbound>,
+    /// The permit of the request that is being run.
+    fence: permit::Fence,
+    /// The number of the last connection that this loop has opened to a peer.
+    last_link: u64,
     /// As whom this node sends requests.
     known_as: Member,
     /// All requests that are not answered yet.
@@ -403,6 +417,9 @@ impl Router {
             settings: node.config.load(),
             topology: node.topology.load_full(),
             callers: HashMap::default(),
+            inbound: BTreeMap::new(),
+            fence: permit::Fence::default(),
+            last_link: 0,
             known_as: node.member(),
             routes: vec![Route::Nobody; usize::from(node.store.shards())].into(),
             now: Now::of(&*node.clock),

@@ -33,7 +33,7 @@ struct UnderWay {
 pub(super) enum Way {
     /// On the link to this peer: others may follow it there.
     Link(PeerIndex),
-    /// On several nodes: nothing may follow it.
+    /// On several nodes, or in doubt: nothing may follow it.
     #[default]
     Alone,
     /// It waits here.
@@ -74,6 +74,7 @@ impl Order {
     /// It is there, or waits no more.
     pub(super) fn leave(&mut self, conn: ConnKey, shards: &[ShardId], way: Way) {
         for shard in shards {
+            debug_assert!(self.has(conn, *shard), "a request leaves the order twice");
             let Some(entry) = self.0.get_mut(&(conn, *shard)) else { continue };
             let count = if way == Way::Waits { &mut entry.waiting } else { &mut entry.sent };
             *count = count.saturating_sub(1);

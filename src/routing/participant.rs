@@ -86,7 +86,7 @@ impl Router {
         // Replies may have to wait for replicas.
         let Some(pending) = id else { return Executed::Waits };
         let mut guards: Guards<'_> = smallvec![node.store.lock(shard)];
-        if guards[0].core.role != Role::Primary {
+        if guards[0].core.role != Role::Primary || self.fence.stops(&node, request.command) {
             return Executed::NotServing;
         }
         let before = guards[0].core.log.end();

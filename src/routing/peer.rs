@@ -8,7 +8,9 @@ use ringfort_protocol::{Resp, encode_command};
 use super::{
     PeerIndex, Request, Router,
     callers::{CALLER, command_of},
+    doubt::Broken,
     frame,
+    outbound::Outbound,
     pending::{Answer, PendingId, Sent, State},
     released,
     unrouted::Stay,
@@ -53,17 +55,28 @@ pub struct PeerQueue {
     pub out: Outgoing,
     /// Bytes that were sent, since the link is up.
     sent: u64,
+    /// The permit and the acknowledgements of the current connection.
+    pub(super) outbound: Option<Outbound>,
+    /// Earlier connections with requests in doubt, oldest first.
+    pub(super) broken: Vec<Broken>,
+    /// When the peer last answered a renewal.
+    pub(super) heard_at: Option<u64>,
 }
 
 impl PeerQueue {
     pub(super) fn new(node: NodeId, member: Member) -> Self {
-        let (connected, close, leaving, owes, out, sent) = Default::default();
-        Self { node, member, connected, close, leaving, owes, out, sent }
+        let (connected, close, leaving, owes, out, sent, outbound, broken, heard_at) = Default::default();
+        Self { node, member, connected, close, leaving, owes, out, sent, outbound, broken, heard_at }
     }
 
     /// Whether nothing is under way on it.
     pub(super) fn is_unused(&self) -> bool {
-        !self.connected && self.owes == 0
+        !self.connected && self.owes == 0 && self.broken.is_empty()
+    }
+
+    /// Whether the link is up and carries messages about permits and journals.
+    pub(super) fn is_open(&self) -> bool {
+        self.connected && self.outbound.is_some()
     }
 
     /// The position in the stream where the next frame will begin.
@@ -128,11 +141,13 @@ impl PeerQueue {
         frame::put_request(self.out.tail(), &frame);
     }
 
-    /// Sends as much as the socket takes. If it has failed, the link is to be closed.
-    pub fn send(&mut self, write: impl FnMut(&[u8]) -> io::Result<usize>) {
+    /// Sends as much as the socket takes. If it has failed, the link is to be closed, and the error is returned.
+    pub fn send(&mut self, write: impl FnMut(&[u8]) -> io::Result<usize>) -> Option<io::Error> {
         let before = self.out.len();
-        self.close |= self.out.send(write).is_err();
+        let error = self.out.send(write).err();
+        self.close |= error.is_some();
         self.sent += (before - self.out.len()) as u64;
+        error
     }
 }
 
@@ -142,7 +157,9 @@ impl Router {
         let queue = &mut self.peers[usize::from(peer)];
         (queue.connected, queue.close, queue.leaving, queue.sent) = (true, false, None, 0);
         queue.out.clear();
+        queue.outbound = None;
         self.introduce(peer);
+        self.open_outbound(peer);
         self.retry_unrouted();
     }
 
@@ -172,43 +189,64 @@ impl Router {
         }
     }
 
-    /// The link to a peer is down. Requests that were not sent, or that waited at the peer, go to the next owner. A read
-    /// that was sent goes there once: if it has caused the failure, it must not bring down one node after the other. Nobody
-    /// knows whether a write that was sent has been applied.
+    /// The link to a peer is down. Requests that were not sent go to the next owner. Writes that were sent are
+    /// [in doubt](super::doubt), unless the peer is of an earlier release.
     pub fn link_down(&mut self, peer: PeerIndex) {
         let queue = &mut self.peers[usize::from(peer)];
         (queue.connected, queue.close, queue.leaving) = (false, false, None);
         queue.out.clear();
-        let sent = queue.sent;
-        // Others break with a node that hung or was cut off. Then no read is the cause.
-        let is_own_fault = !self.node.lease.holds(self.now.boot);
-        for (id, at) in self.sent_to(peer) {
-            let Some(pending) = self.pending.get_mut(id) else { continue };
-            let flags = pending.request.command.flags;
-            // A request that waits has not been run, as a rule. An element that was taken out for it just before the
-            // failure is lost with the node.
-            if at.at < sent && !at.waits && !flags.has(Flags::REPEATABLE) {
-                if pending.request.command.may_write() {
-                    self.give_up_on_peer(id, peer, WRITE_FAILED);
-                    continue;
-                }
-                let stay = if is_own_fault { Some(pending.stay) } else { pending.stay.after_failure() };
-                match stay {
-                    Some(stay) => pending.stay = stay,
-                    None => {
-                        self.give_up_on_peer(id, peer, READ_FAILED);
-                        continue;
-                    }
-                }
-            }
-            pending.may_have_run |= at.at < sent;
-            self.hold(id);
+        let outbound = queue.outbound.take();
+        let broken = outbound.as_ref().and_then(|outbound| outbound.to_broken(queue, self.now.boot));
+        let end = queue.sent;
+        // If the owner has never answered, no write from this position on had a permit.
+        let barred = outbound.filter(|_| broken.is_none()).map_or(end, |outbound| outbound.opened_at);
+        let (sent, unsent): (Vec<_>, Vec<_>) = self.sent_to(peer).into_iter().partition(|(id, sent)| {
+            let flags = self.pending.get(*id).map(|pending| pending.request.command.flags);
+            sent.at
+                < if flags.is_some_and(|flags| flags.has(Flags::REPEATABLE)) { end } else { end.min(barred) }
+        });
+        unsent.into_iter().for_each(|(id, _)| self.hold(id));
+        if let Some(broken) = broken {
+            self.begin_doubt(peer, broken, &sent);
         }
+        for (id, _) in sent {
+            if let Some(&State::Sent(sent)) = self.pending.get(id).map(|pending| &pending.state)
+                && sent.peer == peer
+            {
+                self.settle_unanswered(id, peer, sent.waits);
+            }
+        }
+        assert_eq!(self.peers[usize::from(peer)].owes, 0, "requests stay on a link that is down");
+        self.review_doubts();
         self.retry_unrouted();
     }
 
+    /// Decides about a request that a peer was sent and will never answer. A write fails. A read goes to the next owner
+    /// once: if it has caused the failure, it must not bring down one node after the other.
+    ///
+    /// A request that the peer has reported as waiting goes on at the next owner. An element that was removed for it
+    /// just before the failure is lost with the node.
+    pub(super) fn settle_unanswered(&mut self, id: PendingId, peer: PeerIndex, waits: bool) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let command = pending.request.command;
+        if !waits && !command.flags.has(Flags::REPEATABLE) {
+            if command.may_write() {
+                return self.give_up_on_peer(id, peer, WRITE_FAILED);
+            }
+            // Links also break because this node hung or was cut off. Then no read is the cause.
+            if self.node.lease.holds(self.now.boot) {
+                match pending.stay.after_failure() {
+                    Some(stay) => pending.stay = stay,
+                    None => return self.give_up_on_peer(id, peer, READ_FAILED),
+                }
+            }
+        }
+        pending.may_have_run = true;
+        self.hold(id);
+    }
+
     /// Answers a request that was sent on a broken link with an error.
-    fn give_up_on_peer(&mut self, id: PendingId, peer: PeerIndex, error: CommandError) {
+    pub(super) fn give_up_on_peer(&mut self, id: PendingId, peer: PeerIndex, error: CommandError) {
         let node = self.peers[usize::from(peer)].node;
         let command = self.pending.get(id).map(|pending| pending.request.command.name);
         tracing::debug!(%node, command, "a link broke before a request was answered");
@@ -269,15 +307,33 @@ impl Router {
         if reply.is_farewell() {
             return self.farewell(peer);
         }
-        let id = PendingId(reply.id);
-        let Some(pending) = self.pending.get_mut(id) else { return };
-        let State::Sent(sent) = &mut pending.state else { return };
-        if sent.peer != peer {
+        if self.note_frame(peer, &reply) {
             return;
         }
-        match reply.answer {
+        let id = PendingId(reply.id);
+        let state = self.pending.get(id).map(|pending| &pending.state);
+        if !matches!(state, Some(State::Sent(sent)) if sent.peer == peer) {
+            return;
+        }
+        let is_outdated =
+            matches!(reply.answer, frame::Answer::NotPrimary(version) if version < self.topology.version);
+        self.take_answer(id, reply.answer);
+        self.drop_left_link(peer);
+        if is_outdated {
+            self.retry_unrouted();
+        }
+    }
+
+    /// Takes a peer's answer to a request that was sent to it.
+    pub(super) fn take_answer(&mut self, id: PendingId, answer: frame::Answer<'_>) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        match answer {
             frame::Answer::Waits { for_data, command } => {
-                sent.waits = true;
+                match &mut pending.state {
+                    State::Sent(sent) => sent.waits = true,
+                    State::InDoubt(doubt) => doubt.waits = true,
+                    _ => {}
+                }
                 let asker = pending.asker;
                 let request = Arc::make_mut(&mut pending.request);
                 request.waited |= for_data;
@@ -294,15 +350,8 @@ impl Router {
             frame::Answer::Reply { written, bytes } => {
                 let reply = released::reply(pending.request.command, bytes).to_vec();
                 self.finish(id, Answer { reply, written, walked: None });
-                self.drop_left_link(peer);
             }
-            frame::Answer::NotPrimary(version) => {
-                self.hold(id);
-                self.drop_left_link(peer);
-                if version < self.topology.version {
-                    self.retry_unrouted();
-                }
-            }
+            frame::Answer::NotPrimary(_) => self.hold(id),
         }
     }
 

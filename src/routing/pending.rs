@@ -19,10 +19,13 @@ use super::{
     Asker, Completion, ConnKey, LogPositions, Owned, PeerCompletion, PeerIndex, Place, Request, Router,
     blocking::Waiter,
     clients::Ending,
+    doubt::Doubt,
     execute::Executed,
     frame,
     order::Way,
-    peer, released,
+    peer,
+    permit::Permit,
+    released,
     replicated::Goals,
     task::{Follows, Task},
     unrouted::Stay,
@@ -65,6 +68,8 @@ pub(super) struct Pending {
     pub(super) to: Option<PeerIndex>,
     /// A node may have run it, and has not said so.
     pub(super) may_have_run: bool,
+    /// The permit of the link on which it arrived, or on which the request arrived whose step it is.
+    pub(super) permit: Option<Arc<Permit>>,
     pub(super) state: State,
 }
 
@@ -93,6 +98,8 @@ pub(super) enum State {
     Unrouted,
     /// A peer was sent it.
     Sent(Sent),
+    /// It was sent on a connection that broke, and may have run.
+    InDoubt(Doubt),
     /// It waits here for data.
     Blocked(Arc<Waiter>),
     /// It waits here until replicas have what was written.
@@ -230,6 +237,7 @@ impl Router {
             was_unrouted,
             to: None,
             may_have_run,
+            permit: self.permit_for(asker),
             state,
         };
         let id = PendingId(self.pending.all.insert(pending) as u32);
@@ -272,6 +280,9 @@ impl Router {
 
     /// Gets a request going to its place, or lets it wait.
     pub(super) fn go(&mut self, id: PendingId, request: &Request<'_>, keys: &[Key<'_>], place: Place) {
+        if self.stop_without_permit(id) {
+            return;
+        }
         match place {
             Place::Wait => self.hold(id),
             Place::Peer(peer) if request.door == PortKind::Cluster => {
@@ -288,7 +299,11 @@ impl Router {
     /// Runs a request here, or lets it wait.
     fn run(&mut self, id: PendingId, request: &Request<'_>, keys: &[Key<'_>]) {
         let mut out = Reply::new(request.resp);
-        match self.execute(request, keys, Some(id), &mut out) {
+        let permit = self.pending.get(id).and_then(|pending| pending.permit.clone());
+        let outer = std::mem::replace(&mut self.fence.permit, permit);
+        let executed = self.execute(request, keys, Some(id), &mut out);
+        self.fence.permit = outer;
+        match executed {
             Executed::Done(written) => {
                 self.finish(id, Answer { reply: out.into_bytes(), written, walked: None });
             }
@@ -307,9 +322,11 @@ impl Router {
             let text = "ERR the link to the node that owns this key is congested; try again later";
             return self.finish(id, CommandError::other(text).into());
         }
+        self.renew_if_due(peer);
         let now = if request.may_wait() { self.node.clock.boot() } else { self.now.boot };
         let Some(pending) = self.pending.get(id) else { return };
         let (stay, queue) = (pending.stay, &mut self.peers[usize::from(peer)]);
+        assert!(queue.connected, "a request is put on a link that is down");
         let at = queue.end();
         let is_independent = self.order.is_independent_read(pending);
         if self.topology.is_mixed() {
@@ -332,9 +349,10 @@ impl Router {
         let Some(pending) = self.pending.all.get_mut(id.0 as usize) else { return state };
         let before = std::mem::replace(&mut pending.state, state);
         match &pending.state {
-            State::Moving => {}
+            State::Moving | State::InDoubt(_) => {}
             State::Unrouted => {
-                self.pending.unrouted.insert(pending.stay.order(), id);
+                let other = self.pending.unrouted.insert(pending.stay.order(), id);
+                assert!(other.is_none(), "two requests have the same place in the order");
                 self.pending.unrouted_bytes += pending.bytes;
             }
             State::Sent(sent) => {
@@ -358,7 +376,7 @@ impl Router {
     fn leave_state(&mut self, id: PendingId) {
         let Some(pending) = self.pending.all.get(id.0 as usize) else { return };
         match &pending.state {
-            State::Moving => {}
+            State::Moving | State::InDoubt(_) => {}
             State::Unrouted => {
                 self.pending.unrouted.remove(&pending.stay.order());
                 self.pending.unrouted_bytes -= pending.bytes;
@@ -486,11 +504,15 @@ impl Router {
         pending.ending = Some(ending);
         let resp = pending.request.resp;
         match &pending.state {
-            State::Moving => {}
+            // The next review of the doubts sees the ending.
+            State::Moving | State::InDoubt(_) => {}
             State::Unrouted if ending == Ending::Served => self.look_once_more(id),
             State::Unrouted => {
-                let reply = pending.ended(ending);
-                self.finish(id, reply.into());
+                if let Some(answer) =
+                    self.pending.get(id).map(|pending| self.reply_on_ending(pending, ending))
+                {
+                    self.finish(id, answer);
+                }
             }
             State::Sent(sent) => {
                 let peer = sent.peer;
@@ -534,13 +556,17 @@ impl Router {
         if let Some(id) = self.client_waits.get(&conn).copied() {
             self.end(id, Ending::Gone);
         }
+        self.forget_doubts(conn);
         self.end_waiting_of(conn);
     }
 
     /// Ends what waits of a connection that has ended, and its walks.
     pub(super) fn end_waiting_of(&mut self, conn: ConnKey) {
         let waits = self.pending.unrouted.values().chain(&self.turns).copied();
-        let is_its = |id: &PendingId| self.pending.get(*id).is_some_and(|pending| pending.conn == Some(conn));
+        // A write that is still running for a peer goes on, and its reply is kept.
+        let ends =
+            |pending: &Pending| pending.conn == Some(conn) && !matches!(pending.asker, Asker::Peer { .. });
+        let is_its = |id: &PendingId| self.pending.get(*id).is_some_and(ends);
         let its: Vec<PendingId> = waits.filter(is_its).collect();
         for id in its {
             self.turns.retain(|turn| *turn != id);
@@ -551,10 +577,11 @@ impl Router {
 
 impl State {
     /// Which way it takes, if others of its connection must not overtake it.
-    fn way(&self) -> Option<Way> {
+    pub(super) fn way(&self) -> Option<Way> {
         match self {
             Self::Unrouted => Some(Way::Waits),
             Self::Sent(sent) => Some(Way::Link(sent.peer)),
+            Self::InDoubt(_) => Some(Way::Alone),
             Self::Task(task) if task.follows == Follows::Nothing => Some(Way::Alone),
             Self::Moving | Self::Blocked(_) | Self::Unreplicated(_) | Self::Task(_) => None,
         }

@@ -72,6 +72,7 @@ impl Router {
             self.drop_dead_links();
             self.drop_dead_callers(&before);
             self.introduce_anew();
+            self.review_doubts();
             self.call_back_moved();
             self.invalidate_moved(&before);
             self.meet();

@@ -101,6 +101,7 @@ impl Router {
             self.runs_as = self.node.incarnation.load(Ordering::Acquire);
         }
         self.now = self.ticker.now(&*self.node.clock, coarse);
+        self.fence.clock_offset = self.now.boot.wrapping_sub(coarse);
         self.reload();
         self.measure();
         let changes = self.node.store.slot_rule_changes();

@@ -288,7 +288,7 @@ impl Router {
         match pending.ending {
             None => {}
             Some(Ending::Served) => self.look_once_more(id),
-            Some(ending) => return Some(pending.ended(ending).into()),
+            Some(ending) => return Some(self.reply_on_ending(pending, ending)),
         }
         if self.now.boot >= stay.until && !stay.last_look && self.is_under_backpressure(id) {
             self.pending.get_mut(id)?.stay.until = self.now.boot + HOLD_NS;

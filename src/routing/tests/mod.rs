@@ -1,6 +1,7 @@
 //! Requests over several nodes, in one thread: routers that pass each other their frames.
 
 mod eviction;
+mod fencing;
 mod released;
 mod scripts;
 mod slot_rule;
@@ -212,6 +213,10 @@ impl Cluster {
                         let request = frame::request(body).unwrap();
                         before(self, request.command);
                         let (conn, mut out) = (100 + from as u64, Vec::new());
+                        if has(request.command, "link.caller") && has(rest, "link.open") {
+                            // A new connection, which has the key of the one before it here.
+                            self.routers[to].forget_peer(conn);
+                        }
                         self.routers[to].turn();
                         assert!(self.routers[to].serve_frames(conn, &mut rest[..len].to_vec(), &mut out));
                         self.answer(to, conn, &out);
@@ -256,7 +261,7 @@ impl Cluster {
             let session = &mut self.sessions[completion.conn as usize - 1];
             session.complete(completion, &mut self.routers[node]);
         }
-        for completion in std::mem::take(&mut self.routers[node].peer_completions) {
+        for completion in self.routers[node].take_peer_completions() {
             self.answer(node, completion.conn, &completion.frame);
         }
     }
@@ -298,6 +303,10 @@ impl Cluster {
             .filter(|shard| shard.core.role == Role::Primary)
             .fold(0, |sum, shard| digest(&shard).wrapping_add(sum))
     }
+}
+
+fn has(bytes: &[u8], word: &str) -> bool {
+    bytes.windows(word.len()).any(|part| part == word.as_bytes())
 }
 
 /// A key of shard `shard`.
@@ -663,8 +672,12 @@ fn a_read_is_sent_once_more_when_its_node_fails_and_then_refused() {
                 queue.send(|bytes| if is_sent { Ok(bytes.len()) } else { Err(ErrorKind::WouldBlock.into()) });
                 cluster.routers[0].link_down(peer);
                 cluster.routers[0].link_up(peer);
+                // The owner answers the opening of the link, and does not get to the read.
+                let clock = super::link_control::Notice::Clock { incarnation: 1, now: 0 };
+                cluster.answer(1, 100, &clock.to_frame());
             }
         }
+        cluster.break_link(0, 1);
         cluster.settle();
         let replies = cluster.replies(0);
         assert!(replies.starts_with(reply), "{replies}");
@@ -834,7 +847,7 @@ fn patterns_of_one_slot_keep_a_sort_where_its_keys_are() {
     for node in [0, 1, 2] {
         cluster.feed(node, "sort {t}source by {t}w:* get # get {t}w:*");
         cluster.settle_with(|_, command| {
-            assert!(command.windows(4).any(|part| part == b"sort"), "{}", command.escape_ascii());
+            assert!(has(command, "sort") || has(command, "link.grant"), "{}", command.escape_ascii());
         });
         assert_eq!(cluster.replies(node), "*4 $1 a $1 1 $1 b $1 2 ");
     }

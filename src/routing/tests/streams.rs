@@ -30,7 +30,9 @@ fn a_stream_whose_shard_is_on_its_way_is_looked_at_before_another_one_alone_is_a
         assert_eq!(cluster.replies(clients[0]), "");
         if in_time {
             set_role(&cluster, 1, Role::Primary);
-            cluster.routers[0].link_up(peer);
+            if !is_reached {
+                cluster.routers[0].link_up(peer);
+            }
         }
         cluster.pass(1);
         assert_eq!(cluster.replies(clients[0]), found(&keys[..1 + usize::from(in_time)]));
@@ -270,15 +272,15 @@ fn what_is_refused_of_one_stream_ends_the_wait_for_the_others() {
     }
     cluster
         .feed_and_settle(clients[0], &format!("xreadgroup group g c block 0 streams {} > >", keys.join(" ")));
-    // The other one waits for its shard by now, not for data.
+    // The other one is in doubt by now: it may have been given entries.
     let peer = cluster.link(0, 1).0;
     cluster.routers[0].link_down(peer);
     cluster.routers[1].forget_peer(100);
     cluster.run(0, &format!("xgroup destroy {} g", keys[0]));
-    cluster.settle();
-    assert!(cluster.replies(clients[0]).starts_with("-NOGROUP"));
+    assert_eq!(cluster.replies(clients[0]), "");
     cluster.routers[0].link_up(peer);
     cluster.settle();
+    assert!(cluster.replies(clients[0]).starts_with("-NOGROUP"));
     assert_eq!(cluster.under_way(), 0);
 }
 

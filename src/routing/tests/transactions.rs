@@ -36,10 +36,6 @@ impl Cluster {
     }
 }
 
-fn has(command: &[u8], word: &str) -> bool {
-    command.windows(word.len()).any(|part| part == word.as_bytes())
-}
-
 #[test]
 fn commands_on_keys_of_several_nodes_are_run_as_one() {
     let mut cluster = Cluster::new(3);

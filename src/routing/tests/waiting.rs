@@ -23,6 +23,7 @@ impl Cluster {
         self.clock.0.fetch_add(millis, Ordering::Relaxed);
         for router in &mut self.routers {
             router.turn();
+            router.tend_links();
             router.end_overdue();
             router.retry_unrouted();
             router.check_waits();
@@ -57,7 +58,7 @@ impl Cluster {
     }
 
     /// The link from a node to another one breaks, with all that is on it, and is up again.
-    fn break_link(&mut self, from: usize, to: usize) {
+    pub(super) fn break_link(&mut self, from: usize, to: usize) {
         let peer = self.link(from, to).0;
         self.routers[from].link_down(peer);
         self.routers[to].forget_peer(100 + from as u64);
@@ -66,7 +67,7 @@ impl Cluster {
     }
 
     /// The same, when all that was sent on it has been run, and nothing of what came of that is on its way.
-    fn run_and_break_link(&mut self, from: usize, to: usize) {
+    pub(super) fn run_and_break_link(&mut self, from: usize, to: usize) {
         let queue = self.link(from, to).1;
         let bytes = queue.out.clone();
         queue.send(|bytes| Ok(bytes.len()));
@@ -75,7 +76,7 @@ impl Cluster {
     }
 
     /// What a node has come to know of another one that is gone: it has died, or left in order.
-    fn declare_gone(&mut self, at: usize, gone: usize, leaving: bool) {
+    pub(super) fn declare_gone(&mut self, at: usize, gone: usize, leaving: bool) {
         let mut agreed = topology(self.routers.len(), 2, |_| Some(at));
         let entry = agreed.nodes.get_mut(&id(gone)).unwrap();
         (entry.state, entry.leaving) = (NodeState::Dead, leaving);
@@ -224,20 +225,21 @@ fn what_a_peer_has_run_is_not_run_again_when_its_link_breaks() {
         cluster.feed(clients[0], &format!("blpop {keys} 0"));
         cluster.run_and_break_link(0, 1);
         cluster.settle();
-        assert!(cluster.replies(clients[0]).starts_with("-UNKNOWN "), "{keys}");
+        assert_eq!(cluster.replies(clients[0]), format!("*2 ${} {there} $1 a ", there.len()), "{keys}");
         assert_eq!(cluster.run(1, &format!("llen {there}")), ":1 ", "{keys}");
         assert_eq!(cluster.under_way(), 0);
     }
 }
 
 #[test]
-fn only_what_a_peer_has_said_to_wait_is_sent_again_when_its_link_breaks() {
+fn a_request_that_waits_at_a_peer_is_sent_again_when_its_link_breaks() {
     let (mut cluster, clients) = waiting(2);
     let key = key_of(1, 0);
     cluster.feed(clients[0], &format!("blpop {key} 0"));
     cluster.run_and_break_link(0, 1);
     cluster.settle();
-    assert!(cluster.replies(clients[0]).starts_with("-UNKNOWN "));
+    assert_eq!(cluster.run(0, &format!("rpush {key} v")), ":1 ");
+    assert_eq!(cluster.replies(clients[0]), format!("*2 ${} {key} $1 v ", key.len()));
     // There it waits for its shard.
     set_role(&cluster, 1, Role::Sealed);
     cluster.feed_and_settle(clients[1], &format!("blpop {key} 0"));
@@ -723,6 +725,8 @@ fn what_came_in_time_is_taken_though_the_time_is_over_before_the_other_nodes_kno
         }
     });
     assert_eq!(cluster.clock.0.load(Ordering::Relaxed), 5_000);
+    // The permits have expired meanwhile.
+    cluster.pass(0);
     assert!(cluster.replies(client).ends_with("$1 v "));
     assert_eq!(cluster.under_way(), 0);
 }

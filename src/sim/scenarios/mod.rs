@@ -5,3 +5,4 @@ mod clean;
 mod membership;
 mod stops;
 mod wait;
+mod fencing;
