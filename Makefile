@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint faults upgrade oracle redis-py cluster bless verify fix frameworks bench peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # How many random commands `make oracle` compares in each version of RESP, in a quarter of an hour; `make test` compares
@@ -19,6 +19,8 @@ DENY = $(shell PATH="$$PATH:.venv/deny/bin" command -v cargo-deny)
 PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py groups.py importing.py listeners.py machine.py mappings.py network.py nodes.py writers.py) \
 	$(addprefix tests/frameworks/,celery_tasks.py programs.py rq_jobs.py)
 PROGRAMS = $(shell grep -rlI 'env python3' benches scripts) tests/redis_py/run
+# How long `make sim` and `make faults` run.
+MINUTES ?= 30
 
 help: ## Lists these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -52,6 +54,14 @@ lint: setup ## Checks format and lints of Rust and Python sources, types of the 
 	.venv/bin/ruff format --check . $(PROGRAMS)
 	@# mypy takes one program at a time.
 	for program in $(PROGRAMS); do .venv/bin/mypy $(PYTHON) $$program; done
+
+sim: ## Simulates clusters under random faults, with fresh seeds for MINUTES; SEED=n replays one run with its log
+ifdef SEED
+	RINGFORT_SEED=$(SEED) $(CARGO) test --package ringfort --lib --locked --quiet sim::random::seeds::lane -- --nocapture
+else
+	RINGFORT_TEST_SECONDS=$$(($(MINUTES) * 60)) RINGFORT_TEST_FIRST_SEED=$$(($$(date +%s) * 1000)) \
+		$(CARGO) test --package ringfort --lib --locked --quiet sim::random::seeds::lane -- --test-threads 2
+endif
 
 faults: setup build ## Injects random faults into three real nodes, then five, for MINUTES in all (needs root)
 	@for nodes in 3 5; do .venv/bin/python scripts/faults --nodes $$nodes --minutes $$(( ($(MINUTES) + 1) / 2 )); done

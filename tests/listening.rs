@@ -141,6 +141,7 @@ fn by_bus(door: SocketAddr, request: &str, is_logged_in: bool) -> &'static str {
         "replication" => Purpose::Replication,
         "outlet" => Purpose::Outlet,
         "council" => Purpose::Council,
+        "relay" => Purpose::Relay,
         other => panic!("nodes have no connections for {other}"),
     };
     let bus = Bus::new(NodeId([7; 20]), if is_logged_in { SECRET } else { "" });

@@ -113,6 +113,7 @@ impl Change {
         match self {
             Self::SetDirectives(_) | Self::ProposeRule { .. } | Self::SettleRule { .. } => 2,
             Self::Note { kind: Kind::Memory, .. } | Self::Announce { .. } => codec::CAPACITY,
+            Self::Note { kind: Kind::Degraded | Kind::Resolved, .. } => codec::CAPACITY,
             Self::Note { .. } | Self::EditDirectives(_) => 3,
             Self::Raise(format) => *format,
             Self::Recover { .. } => codec::CAPACITY,

@@ -13,6 +13,7 @@ use std::{
     sync::Mutex,
 };
 
+use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -33,12 +34,10 @@ pub struct Directory {
     path: PathBuf,
     /// Locked; the system frees it when the process ends, however it ends.
     _lock: File,
-    kept: Mutex<Kept>,
-}
-
-struct Kept {
-    file: Mirrored<Identity>,
-    identity: Identity,
+    /// Held during a write.
+    file: Mutex<Mirrored<Identity>>,
+    /// What is on disk. Readers do not wait for a write.
+    identity: ArcSwap<Identity>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -86,8 +85,12 @@ impl Directory {
                 cluster: identity.cluster.unwrap_or(ClusterId([0; 20])),
             });
         }
-        let directory =
-            Self { path: path.to_owned(), _lock: lock, kept: Mutex::new(Kept { file, identity }) };
+        let directory = Self {
+            path: path.to_owned(),
+            _lock: lock,
+            file: Mutex::new(file),
+            identity: ArcSwap::from_pointee(identity),
+        };
         directory.raise_incarnation()?;
         Ok(directory)
     }
@@ -99,22 +102,22 @@ impl Directory {
 
     /// The node's name for life.
     pub fn node(&self) -> NodeId {
-        self.kept().identity.node
+        self.identity.load().node
     }
 
     /// The newest incarnation that was drawn.
     pub fn incarnation(&self) -> Incarnation {
-        self.kept().identity.incarnation
+        self.identity.load().incarnation
     }
 
     /// The cluster that the node belongs to, once it has founded or joined one.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.kept().identity.cluster
+        self.identity.load().cluster
     }
 
     /// The cluster's secret, if the node keeps one.
     pub fn secret(&self) -> Option<Secret> {
-        self.kept().identity.secret.clone()
+        self.identity.load().secret.clone()
     }
 
     /// Draws the next incarnation: durable when this returns. A running process calls this when its incarnation was
@@ -163,17 +166,13 @@ impl Directory {
     }
 
     fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), Fatal> {
-        let mut kept = self.kept();
-        let mut identity = kept.identity.clone();
-        change(&mut identity);
-        kept.file.replace(&identity)?;
-        kept.identity = identity;
-        Ok(())
-    }
-
-    fn kept(&self) -> std::sync::MutexGuard<'_, Kept> {
         // The value is replaced after the disk has it, so a panic of another holder leaves nothing half done.
-        self.kept.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        let mut file = self.file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut identity = Identity::clone(&self.identity.load());
+        change(&mut identity);
+        file.replace(&identity)?;
+        self.identity.store(identity.into());
+        Ok(())
     }
 }
 

@@ -91,6 +91,10 @@ pub enum Kind {
     NoMajority,
     /// Shards stay short of copies because no node has the memory for them. Needs [`Topology::uses_capacity`].
     Memory,
+    /// Nodes observe a fault of the network, of name look-ups, of a disk, or a node that keeps failing. Needs format 4.
+    Degraded,
+    /// Such a fault has ended. Needs format 4.
+    Resolved,
 }
 
 impl Kind {
@@ -114,12 +118,22 @@ impl Kind {
             Self::Note => "note",
             Self::NoMajority => "no-majority",
             Self::Memory => "memory",
+            Self::Degraded => "degraded",
+            Self::Resolved => "resolved",
         }
     }
 
     /// Whether something went wrong.
     pub fn is_trouble(self) -> bool {
-        matches!(self, Self::Lost | Self::DataLost | Self::SnapshotFailed | Self::NoMajority | Self::Memory)
+        matches!(
+            self,
+            Self::Lost
+                | Self::DataLost
+                | Self::SnapshotFailed
+                | Self::NoMajority
+                | Self::Memory
+                | Self::Degraded
+        )
     }
 }
 

@@ -7,7 +7,7 @@
 //! - [`topology`]: the value that is agreed on; [`change`]: how it changes; [`events`]: what that means to people.
 //! - [`ring`]: which nodes a shard prefers; [`placement`]: where its copies shall be, by bounded loads (`balance`);
 //!   [`planner`]: the steps that lead there, as far as there is [`room`];
-//!   [`capacity`]: the memory limits from which each node's share follows.
+//!   [`capacity`]: the memory limits from which each node's share follows; [`flapping`]: nodes that keep failing.
 //! - [`lease`]: which nodes may serve, and which are surely dead.
 //! - [`council`]: how the nodes agree on a change, by Raft.
 //! - [`directory`]: a node's identity, on disk; [`refusals`]: the incarnations that it has helped to declare dead.
@@ -26,6 +26,7 @@ mod disk;
 mod draining;
 pub mod events;
 pub mod fatal;
+pub mod flapping;
 pub mod generation;
 pub mod handover;
 mod history;

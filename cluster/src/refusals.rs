@@ -72,16 +72,14 @@ impl Refusals {
         refused.iter().map(member).collect()
     }
 
+    /// Whether [`Refusals::forget`] has anything to write. Never waits for the disk.
+    pub fn has_settled(&self, topology: &Topology) -> bool {
+        self.refused.load().iter().any(|(node, entry)| is_settled(topology, node, *entry))
+    }
+
     /// Forgets the refusals that the topology has settled. Writes only if there are any.
     pub fn forget(&self, topology: &Topology) -> Result<(), Fatal> {
-        let settled = |node: &NodeId, (incarnation, based_on): &(Incarnation, Version)| {
-            let known = topology.nodes.get(node);
-            topology.version >= *based_on && known.is_none_or(|node| node.info.incarnation > *incarnation)
-        };
-        if self.refused.load().iter().any(|(node, entry)| settled(node, entry)) {
-            self.change(|refused| refused.retain(|node, entry| !settled(node, entry)))?;
-        }
-        Ok(())
+        self.change(|refused| refused.retain(|node, entry| !is_settled(topology, node, *entry)))
     }
 
     fn change(&self, change: impl FnOnce(&mut Refused)) -> Result<(), Fatal> {
@@ -100,6 +98,11 @@ impl Refusals {
         }
         Ok(())
     }
+}
+
+fn is_settled(topology: &Topology, node: &NodeId, (incarnation, based_on): (Incarnation, Version)) -> bool {
+    let known = topology.nodes.get(node);
+    topology.version >= based_on && known.is_none_or(|node| node.info.incarnation > incarnation)
 }
 
 #[cfg(test)]

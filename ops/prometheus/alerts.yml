@@ -51,6 +51,17 @@ groups:
             Others have taken their shards over. Start the node again with the same command, or remove it by ringfort
             cluster remove.
           runbook: docs/alerts.md#ringfortnodegone
+      - alert: RingfortNodeDegraded
+        expr: ringfort_node_degradations > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is degraded: {{ $labels.cause }}"
+          description: >-
+            The node observes a fault of the network, of name look-ups or of its disk, or keeps failing. ringfort doctor
+            names the nodes and says what to check.
+          runbook: docs/alerts.md#ringfortnodedegraded
       - alert: RingfortShardsShortOfCopies
         expr: max by (job) (ringfort_topology_shards_short_of_copies) > 0
         for: 5m

@@ -14,6 +14,7 @@ tests:
       # A failover, and copies that are made anew after it.
       - { series: 'ringfort_topology_shards_without_primary{job="ringfort",instance="a"}', values: "0x70 86 0x29" }
       - { series: 'ringfort_topology_shards_short_of_copies{job="ringfort",instance="a"}', values: "0x70 86x3 0x26" }
+      - { series: 'ringfort_node_degradations{job="ringfort",instance="a",cause="flapping"}', values: "0x70 1 0x29" }
       - { series: 'ringfort_replication_lag_bytes{job="ringfort",instance="a",peer="b"}', values: "1000x100" }
       - { series: 'ringfort_snapshots_last_failed{job="ringfort",instance="a"}', values: "0x100" }
       - { series: 'ringfort_clock_skew_seconds{job="ringfort",instance="a",peer="b"}', values: "0.002x100" }
@@ -53,6 +54,7 @@ tests:
       - { series: 'ringfort_topology_nodes{job="ringfort",instance="a",state="dead"}', values: "1x100" }
       - { series: 'ringfort_topology_shards_without_primary{job="ringfort",instance="a"}', values: "3x100" }
       - { series: 'ringfort_topology_shards_short_of_copies{job="ringfort",instance="a"}', values: "86x100" }
+      - { series: 'ringfort_node_degradations{job="ringfort",instance="a",cause="tcp-relayed"}', values: "1x100" }
       - { series: 'ringfort_topology_memory_lacking_bytes{job="ringfort",instance="a"}', values: "1e9x100" }
       - { series: 'ringfort_replication_lag_bytes{job="ringfort",instance="a",peer="b"}', values: "1e8x100" }
       - { series: 'ringfort_snapshots_last_failed{job="ringfort",instance="a"}', values: "1x100" }
@@ -84,6 +86,7 @@ tests:
           - { labels: '{alertname="RingfortMemoryNearLimit"}', value: 1 }
           - { labels: '{alertname="RingfortNoMajority"}', value: 1 }
           - { labels: '{alertname="RingfortNoMemoryForCopies"}', value: 1 }
+          - { labels: '{alertname="RingfortNodeDegraded"}', value: 1 }
           - { labels: '{alertname="RingfortNodeGone"}', value: 1 }
           - { labels: '{alertname="RingfortNodeUnreachable"}', value: 1 }
           - { labels: '{alertname="RingfortReplicaLags"}', value: 1 }

@@ -25,23 +25,27 @@ const ANSWER: usize = 16 + 20 + 32;
 const TLS_DEMANDED: [u8; ANSWER] = [0; ANSWER];
 
 impl Purpose {
-    fn code(self) -> u8 {
+    pub(super) fn code(self) -> u8 {
         match self {
             Self::Requests => 1,
             Self::Replication => 2,
             Self::Council => 3,
             Self::Outlet => 4,
             Self::Founding => 5,
+            Self::Heartbeats => 6,
+            Self::Relay => 7,
         }
     }
 
-    fn from_code(code: u8) -> io::Result<Self> {
+    pub(super) fn from_code(code: u8) -> io::Result<Self> {
         match code {
             1 => Ok(Self::Requests),
             2 => Ok(Self::Replication),
             3 => Ok(Self::Council),
             4 => Ok(Self::Outlet),
             5 => Ok(Self::Founding),
+            6 => Ok(Self::Heartbeats),
+            7 => Ok(Self::Relay),
             _ => Err(io::Error::other("the other side asks for something that this build does not know")),
         }
     }

@@ -5,6 +5,9 @@
 //! show a certificate that the other one's authority has signed. Without it, the bus belongs on a network of its own.
 
 mod handshake;
+mod relay;
+mod resolver;
+mod routes;
 mod stream;
 
 use std::{
@@ -18,13 +21,14 @@ use std::{
 use ringfort_cluster::{Address, NodeId};
 use tokio::time::Instant;
 
-pub use self::stream::Stream;
+pub use self::{
+    resolver::Resolver,
+    routes::{Detour, Endpoint, Reroute, Routes, Suspicion, endpoint},
+    stream::Stream,
+};
 use crate::{
     config::Secrets,
-    env::{
-        names,
-        net::{self, TcpStream},
-    },
+    env::net::{self, TcpStream},
     runtime::lock::lock,
     tls::{self, Connection, Demand, Identity},
 };
@@ -42,12 +46,22 @@ pub enum Purpose {
     Council,
     /// To find out whether a node is new. Only one that belongs to no cluster takes this in.
     Founding,
+    /// Lease datagrams, while UDP gets no answers.
+    Heartbeats,
+    /// To reach a third node through the called one. Only used once an upgrade is complete.
+    Relay,
 }
 
 /// What a node needs to speak to others.
 pub struct Bus {
     /// This node.
     pub node: NodeId,
+    /// The addresses of other nodes. Connections to host names need [`Bus::resolve_names`] to run.
+    pub resolver: Resolver,
+    /// The nodes that are reached through a relay.
+    pub routes: Routes,
+    /// Has a permit for each further connection that this node may relay.
+    relayed: tokio::sync::Semaphore,
     secrets: Arc<Secrets>,
     /// Whether connections are encrypted.
     tls: Demand,
@@ -70,7 +84,9 @@ impl Bus {
     /// For a node of a cluster with this secret; an empty one will do where all nodes are on one machine.
     pub fn new(node: NodeId, secret: &str) -> Self {
         let secrets = Arc::new(Secrets::new(secret, ""));
-        Self { node, secrets, tls: Demand::No, identity: Arc::default(), logged: Mutex::default() }
+        let (resolver, routes, identity, logged) = Default::default();
+        let relayed = tokio::sync::Semaphore::new(relay::RELAYED_LIMIT);
+        Self { node, resolver, routes, relayed, secrets, tls: Demand::No, identity, logged }
     }
 
     /// Has the node go by secrets that may change while it runs.
@@ -96,13 +112,39 @@ impl Bus {
         self.secrets.load().is_open
     }
 
+    /// Looks up the names of other nodes. Never returns.
+    pub async fn resolve_names(self: Arc<Self>) {
+        self.resolver.run().await;
+    }
+
     /// Connects to a node and proves that both belong together.
     pub async fn connect(&self, to: &Address, purpose: Purpose) -> io::Result<Connection> {
-        Ok(self.connect_to(&to.host, to.bus_port, purpose).await?.1)
+        let (node, connection) = self.connect_to(&to.host, to.bus_port, purpose).await?;
+        if self.resolver.is_misdirected(&to.host, to.bus_port, node) {
+            let text = format!("node {node} answers at the last known address of {}", to.host);
+            return Err(io::Error::new(io::ErrorKind::NotConnected, text));
+        }
+        Ok(connection)
     }
 
     /// Connects to the node at a host and bus port, and proves that both belong together. Returns which node it is.
     pub async fn connect_to(
+        &self,
+        host: &str,
+        port: u16,
+        purpose: Purpose,
+    ) -> io::Result<(NodeId, Connection)> {
+        match self.routes.detour(&(host.to_owned(), port)) {
+            Some((detour, setups)) => {
+                let _permit = relay::permit(&setups).await?;
+                Ok((detour.target, self.connect_through(&detour, purpose).await?))
+            }
+            None => self.connect_directly(host, port, purpose).await,
+        }
+    }
+
+    /// Like [`Bus::connect_to`], but never through a relay.
+    pub async fn connect_directly(
         &self,
         host: &str,
         port: u16,
@@ -118,28 +160,32 @@ impl Bus {
     }
 
     async fn try_connect(&self, host: &str, port: u16, purpose: Purpose) -> io::Result<(NodeId, Connection)> {
-        let mut connection = self.open(host, port).await?;
+        let (socket, candidate) =
+            self.routes.observe((host.to_owned(), port), self.resolver.connect(host, port)).await?;
+        let mut connection = self.open(socket, candidate.address).await?;
         let node = handshake::ask(&mut connection, self, purpose).await.map_err(tls::explain)?;
-        if purpose != Purpose::Council {
+        if !self.resolver.is_misdirected(host, port, node) {
+            candidate.confirm();
+        }
+        if !matches!(purpose, Purpose::Council | Purpose::Heartbeats) {
             let_it_be_busy(connection.socket())?;
         }
         Ok((node, connection))
     }
 
-    /// Opens a connection, encrypted if it is to be.
-    async fn open(&self, host: &str, port: u16) -> io::Result<Connection> {
-        let socket = names::connect(host, port).await?;
+    /// Sets up a socket that has just connected to `address`, encrypted if it is to be.
+    async fn open(&self, socket: TcpStream, address: SocketAddr) -> io::Result<Connection> {
         prepare(&socket)?;
         if self.tls == Demand::No {
             return Ok(Connection::Plain(socket));
         }
         let config = self.identity.for_nodes().ok_or(io::ErrorKind::NotConnected)?.connects;
         // The name is not looked at: see the module `tls::verifier`.
-        let name = socket.peer_addr()?.ip().into();
+        let name = address.ip().into();
         match tls::Stream::connect(socket, config, name).await {
             Ok(stream) => Ok(Connection::Tls(Box::new(stream))),
             Err(_) if self.tls == Demand::Optional => {
-                let socket = names::connect(host, port).await?;
+                let socket = TcpStream::connect(address).await?;
                 prepare(&socket)?;
                 Ok(Connection::Plain(socket))
             }
@@ -176,7 +222,7 @@ impl Bus {
         };
         let (node, purpose) = handshake::answer(&mut connection, self, takes).await?;
         // A replica sends so little that its primary always has room for it.
-        if matches!(purpose, Purpose::Requests | Purpose::Outlet) {
+        if matches!(purpose, Purpose::Requests | Purpose::Outlet | Purpose::Relay) {
             let_it_be_busy(connection.socket())?;
         }
         Ok((node, purpose, connection))

@@ -13,7 +13,7 @@ use std::{
 
 use ringfort_cluster::Address;
 
-use super::{Bus, Purpose};
+use super::{Bus, Purpose, Suspicion, endpoint};
 use crate::{
     env::net::{self, TcpStream},
     tls::{Channel, Connection},
@@ -25,6 +25,15 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Time that the other node has to answer on a new connection.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
+/// How long a connection may be silent before the link monitor is asked to probe its node.
+const STALL: Duration = Duration::from_millis(150);
+
+/// How long a connection that is to leave its detour must be idle to be closed.
+const IDLE: Duration = Duration::from_millis(2);
+
+/// How long such a connection is kept if it is never idle.
+const DRAIN_LIMIT: Duration = Duration::from_secs(10);
+
 /// The connection.
 #[derive(Debug)]
 pub struct Stream {
@@ -35,13 +44,19 @@ pub struct Stream {
     heard: Cell<u64>,
     /// Something was sent, and nothing shows yet that it has arrived.
     is_open: Cell<bool>,
+    opened: tokio::time::Instant,
+    /// Whether [`Stream::report_stalls`] waits for the next write, and what wakes it.
+    awaits_write: Cell<bool>,
+    written: tokio::sync::Notify,
 }
 
 impl Stream {
     /// Takes over a connection of the bus.
     pub fn new(connection: Connection) -> Self {
         let (socket, channel) = connection.into_parts();
-        Self { socket, channel: channel.map(RefCell::new), heard: Cell::default(), is_open: Cell::default() }
+        let (heard, is_open, awaits_write, written) = Default::default();
+        let opened = tokio::time::Instant::now();
+        Self { socket, channel: channel.map(RefCell::new), heard, is_open, opened, awaits_write, written }
     }
 
     /// How often something was read.
@@ -96,12 +111,58 @@ impl Stream {
         };
         let len = sent?;
         self.is_open.set(true);
+        if self.awaits_write.take() {
+            self.written.notify_one();
+        }
         Ok(len)
     }
 
-    /// Returns when the connection is silent and its node does not answer on a new one either. `address` returns where
-    /// the node is, if that is known.
+    /// Returns when the path to the node has failed and was replaced, or when the node cannot be reached at all. `address`
+    /// returns where the node is, if that is known.
     pub async fn lost(&self, bus: &Bus, address: impl Fn() -> Option<Address>) {
+        tokio::select! {
+            () = bus.routes.failed(|| address().as_ref().map(endpoint), self.opened) => {}
+            () = self.unanswered(bus, &address) => {}
+            never = self.report_stalls(bus, &address) => match never {},
+        }
+    }
+
+    /// Returns when this node should open the connection again, because its detour is no longer needed. Waits for a moment
+    /// in which no request is under way, since closing the connection leaves the outcome of a write unknown.
+    pub async fn detour_ended(&self, bus: &Bus, address: impl Fn() -> Option<Address>) {
+        bus.routes.healed(|| address().as_ref().map(endpoint), self.opened).await;
+        let limit = tokio::time::Instant::now() + DRAIN_LIMIT;
+        while tokio::time::Instant::now() < limit {
+            let heard = self.heard.get();
+            tokio::time::sleep(IDLE).await;
+            if !self.is_open.get() && heard == self.heard.get() {
+                return;
+            }
+        }
+    }
+
+    /// Has the node probed whenever it leaves a write without a response. Sets no timer while the connection is idle.
+    async fn report_stalls(
+        &self,
+        bus: &Bus,
+        address: impl Fn() -> Option<Address>,
+    ) -> std::convert::Infallible {
+        loop {
+            if !self.is_open.get() {
+                self.awaits_write.set(true);
+                self.written.notified().await;
+            }
+            let heard = self.heard.get();
+            tokio::time::sleep(STALL).await;
+            if let Some(address) = (self.is_open.get() && heard == self.heard.get()).then(&address).flatten()
+            {
+                bus.routes.suspect(endpoint(&address), Suspicion::Waiting);
+            }
+        }
+    }
+
+    /// Returns when the connection is silent and its node does not answer on a new one either.
+    async fn unanswered(&self, bus: &Bus, address: impl Fn() -> Option<Address>) {
         let mut heard = None;
         loop {
             tokio::time::sleep(LOOK).await;

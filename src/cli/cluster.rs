@@ -265,6 +265,12 @@ fn table(status: &Status, figures: &[usage::Figures]) -> String {
         let NodeStatus { address, awaited_for, .. } = node;
         text.push_str(&format!("\n{awaited_for} shards wait for {address}, which has them in a snapshot\n"));
     }
+    if !status.degraded.is_empty() {
+        text.push('\n');
+    }
+    for degradation in &status.degraded {
+        text.push_str(&format!("degraded: {}\n", escape::line(&degradation.text)));
+    }
     text
 }
 
@@ -315,6 +321,7 @@ mod tests {
             shards_short_of_copies: 0,
             moves_left: 0,
             mixed: true,
+            degraded: Vec::new(),
             nodes: vec![node],
         }
     }

@@ -2,10 +2,11 @@
 //!
 //! It has a plain socket and no lock that others hold for long, so that neither a busy event loop nor a slow disk
 //! makes the node look dead. What it must not do itself it hands to the control thread by [`Out`]; what it needs to
-//! know comes by [`In`], and a byte sent to its own socket wakes it.
+//! know comes by [`In`], and a byte sent to its own socket wakes it. While UDP gets no answers, datagrams also
+//! travel through the control thread, over TCP.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
     sync::{
@@ -18,15 +19,19 @@ use std::{
 use ringfort_cluster::{
     Change, ClusterId, Generation, Member, NodeId, Topology, Version,
     lease::{
-        agent::{Agent, To},
+        agent::{Agent, Source},
         clocks::{Clocks, less_slew},
         elector::RaftView,
+        routes::{Path, Routes},
         wire::{DATAGRAM_LIMIT, Wire},
     },
 };
 use tokio::sync::mpsc;
 
-use super::alive::HangDetector;
+use super::{
+    alive::HangDetector,
+    tunnels::{Queued, Tunnels},
+};
 use crate::{
     config::Known,
     env::net::{self, UdpSocket},
@@ -43,22 +48,35 @@ const READS_AT_ONCE: usize = 4096;
 /// A beat thread that has not turned for this long hangs.
 const HANG: Duration = Duration::from_secs(1);
 
-/// How often the thread shows how far the clocks of other nodes are off.
+/// How often the thread shows how far the clocks of other nodes are off, and to which nodes UDP is blocked.
 const SHOW_SKEWS: Duration = Duration::from_secs(1);
+
+/// The longest wait while datagrams arrive over the bus. A firewall that drops UDP may also drop the byte that wakes the
+/// thread.
+const BUS_POLL: Duration = Duration::from_millis(5);
+
+/// How long after the last datagram from the bus [`BUS_POLL`] applies.
+const BUS_POLL_KEPT: Duration = Duration::from_millis(200);
 
 /// What other threads leave for the beat thread.
 #[derive(Default)]
 pub struct In {
     /// A newer topology.
     pub topology: Option<Arc<Topology>>,
-    /// The addresses at which nodes receive datagrams, as far as they are known.
-    pub places: HashMap<NodeId, SocketAddr>,
+    /// All other nodes of the topology, with the addresses at which they may receive datagrams.
+    pub addresses: Option<BTreeMap<NodeId, Vec<SocketAddr>>>,
+    /// Datagrams that have arrived over the bus.
+    pub datagrams: Vec<Vec<u8>>,
+    /// The queues of connections that other nodes have opened for their heartbeats.
+    pub tunnels: BTreeMap<NodeId, mpsc::Sender<Queued>>,
     /// The present state of Raft.
     pub raft: Option<RaftView>,
     /// Refusals that are on disk.
     pub persisted: Vec<Member>,
     /// The incarnation that was drawn, and is on disk.
     pub reborn: Option<Member>,
+    /// The incarnations whose beats are to be ignored from now on, because TCP does not reach them.
+    pub ignored: Option<Vec<Member>>,
 }
 
 /// What the beat thread asks the control thread to do.
@@ -74,6 +92,10 @@ pub enum Out {
     Draw,
     /// Another node has reported this generation of the cluster.
     Generation(Generation),
+    /// Send the datagrams of this queue to this node over the bus.
+    Tunnel(NodeId, mpsc::Receiver<Queued>),
+    /// Report whether UDP to or from this node is blocked.
+    UdpBlocked(NodeId, bool),
 }
 
 /// The way to the beat thread.
@@ -125,7 +147,7 @@ impl Beats {
         std::mem::take(&mut lock(&self.inbox))
     }
 
-    /// How many beats have arrived from other nodes.
+    /// How many beats have arrived from other nodes by UDP.
     pub fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
@@ -146,9 +168,14 @@ impl Beats {
         Some((hanging.0, hanging.1.pulse.silence(now)))
     }
 
+    /// For how long the beat thread has not turned.
+    pub fn silence(&self, now: u64) -> Duration {
+        self.pulse.silence(now)
+    }
+
     /// For how long the beat thread itself has not turned, if it hangs.
     pub fn hang(&self, now: u64) -> Option<Duration> {
-        Some(self.pulse.silence(now)).filter(|silence| *silence >= HANG)
+        Some(self.silence(now)).filter(|silence| *silence >= HANG)
     }
 }
 
@@ -170,7 +197,13 @@ pub fn run(
     socket.set_nonblocking(true)?;
     let clock = &node.clock;
     let mut reading = |boot| clocks.read(boot, clock.raw(), clock.wall_ms());
-    let mut places = HashMap::new();
+    let (mut routes, mut tunnels) = (Routes::default(), Tunnels::default());
+    let mut blocked = BTreeSet::new();
+    let mut polls_until = 0;
+    let hand_on = |what| {
+        // The receiver lives as long as the process.
+        let _ = out.send(what);
+    };
     let mut drawing = false;
     let mut detector = HangDetector::default();
     let mut buffer = [0; DATAGRAM_LIMIT + 1];
@@ -181,13 +214,16 @@ pub fn run(
         let began = reading(boot);
         let told = beats.take();
         if let Some(topology) = told.topology {
-            places.retain(|node, _| topology.nodes.contains_key(node));
             agent.adopt(began, topology);
         }
-        places.extend(told.places);
+        if let Some(addresses) = told.addresses {
+            routes.set_addresses(addresses);
+        }
+        tunnels.inbound.extend(told.tunnels);
         if let Some(raft) = &told.raft {
             agent.see_raft(began, raft);
         }
+        told.ignored.into_iter().for_each(|members| agent.ignore(members));
         told.persisted.into_iter().for_each(|member| agent.persisted(member));
         if let Some(member) = told.reborn {
             agent.reincarnate(began, member);
@@ -202,15 +238,28 @@ pub fn run(
         if boot >= skews_due {
             skews_due = boot + SHOW_SKEWS.as_nanos() as u64;
             *lock(&beats.skews) = agent.skews().collect();
+            tunnels.prune(|peer| routes.contains(peer));
+            let before = std::mem::replace(&mut blocked, routes.blocked(began.owed).collect());
+            for peer in before.symmetric_difference(&blocked) {
+                hand_on(Out::UdpBlocked(*peer, blocked.contains(peer)));
+            }
         }
         if let Some(common) = agent.common_format() {
             *lock(&beats.common_format) = Some(common);
         }
         agent.set_healthy(detector.look(&beats.loops, boot));
-        let emptied = read_all(socket, &mut buffer, |source, bytes| {
+        let mut receive = |source, bytes: &[u8]| {
+            let now = reading(clock.boot());
             // A single byte wakes this thread; other bytes that are no datagram of this cluster are ignored.
-            let _ = agent.receive(reading(clock.boot()), source, bytes);
-        });
+            if let Ok(received) = agent.receive(now, source, bytes) {
+                routes.record(now.owed, source, received);
+            }
+        };
+        let emptied = read_all(socket, &mut buffer, |source, bytes| receive(Source::Udp(source), bytes));
+        for bytes in &told.datagrams {
+            receive(Source::Bus, bytes);
+            polls_until = boot + BUS_POLL_KEPT.as_nanos() as u64;
+        }
         beats.received.store(agent.beats_received(), Ordering::Relaxed);
         if emptied {
             agent.turn_end(began);
@@ -221,20 +270,14 @@ pub fn run(
         let until = if left.is_zero() { 0 } else { boot + less_slew(left).as_nanos() as u64 };
         node.lease.set(until);
         for (to, bytes) in agent.outbox().datagrams() {
-            let place = match to {
-                To::Back(place) => Some(place),
-                To::Node(node) => places.get(&node).copied(),
-            };
-            if let Some(place) = place {
+            routes.route(began.owed, to, |path| match path {
                 // A lost beat is followed by another.
-                let _ = socket.send_to(bytes, place);
-            }
+                Path::Udp(address) => drop(socket.send_to(bytes, address)),
+                Path::Outbound(peer) => tunnels.send(peer, boot, bytes, out),
+                Path::Inbound(peer) => tunnels.reply(peer, boot, bytes),
+            });
         }
         let outbox = agent.outbox();
-        let hand_on = |what| {
-            // The receiver lives as long as the process.
-            let _ = out.send(what);
-        };
         outbox.persist.iter().for_each(|member| hand_on(Out::Persist(*member)));
         outbox.ends().for_each(|end| hand_on(Out::End(end)));
         if let Some(generation) = outbox.later_generation {
@@ -249,7 +292,10 @@ pub fn run(
             hand_on(Out::Draw);
         }
         agent.outbox_mut().clear();
-        let pause = agent.pause(reading(clock.boot()));
+        let mut pause = agent.pause(reading(clock.boot()));
+        if boot < polls_until {
+            pause = pause.min(BUS_POLL);
+        }
         wait(socket, if emptied { pause } else { Duration::ZERO })?;
     }
 }

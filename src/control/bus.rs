@@ -13,8 +13,10 @@ use ringfort_cluster::{NodeId, codec, council::Council};
 use tokio::sync::mpsc;
 
 use super::{
+    beats::Beats,
     configure, reachability, saving, survey,
     transport::{self, Ask, Told},
+    tunnels,
 };
 use crate::{
     acl,
@@ -34,6 +36,8 @@ const GREETING_LIMIT: Duration = Duration::from_secs(2);
 pub struct Served {
     /// The node, once it has its shards.
     pub node: Arc<OnceLock<Arc<Node>>>,
+    /// The way to the beat thread, once that runs.
+    pub beats: Arc<OnceLock<Arc<Beats>>>,
     /// How callers prove themselves.
     pub bus: Arc<Bus>,
     /// This node's part in the council.
@@ -81,17 +85,26 @@ impl Served {
         let takes = |purpose| match purpose {
             Purpose::Requests => serves(),
             Purpose::Founding => false,
+            Purpose::Heartbeats => self.beats.get().is_some(),
+            Purpose::Relay => true,
             Purpose::Council | Purpose::Replication | Purpose::Outlet => true,
         };
         let greeted = tokio::time::timeout(GREETING_LIMIT, self.bus.accept(socket, takes)).await;
         let (caller, purpose, connection) =
             greeted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        if purpose != Purpose::Council && !self.council.trusts(&caller) {
+        // The council and the lease agent check the generation of each message themselves.
+        if !matches!(purpose, Purpose::Council | Purpose::Heartbeats) && !self.council.trusts(&caller) {
             return Err(io::Error::other("the caller may belong to another generation of the cluster"));
         }
         // The receivers live as long as the node.
         match purpose {
             Purpose::Council => self.answer(caller, connection).await,
+            Purpose::Heartbeats => {
+                if let Some((node, beats)) = self.node.get().zip(self.beats.get()) {
+                    tunnels::serve(node, beats, caller, connection).await;
+                }
+            }
+            Purpose::Relay => self.bus.relay(connection, self.council.topology().load_full()).await?,
             // It was not taken in.
             Purpose::Founding => {}
             Purpose::Requests => {
@@ -139,6 +152,9 @@ impl Served {
                     let topology = self.council.topology().load_full();
                     Told::DialBack(reachability::dial_back(&self.bus, &topology, member).await)
                 }
+                Ok(Ask::Conditions) => Told::Conditions(
+                    self.node.get().map(|node| node.conditions.current()).unwrap_or_default(),
+                ),
                 Err(error) => {
                     return tracing::warn!(%error, "another node sent a message that cannot be read");
                 }

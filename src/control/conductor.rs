@@ -13,6 +13,7 @@ use ringfort_cluster::{
     Change, Epoch, Member, NodeId, NodeState, ShardChange, ShardId, Step, Topology, Version,
     council::Council,
     events::Kind,
+    flapping,
     placement::{Placement, place},
     planner::{Limits, next_steps_within, progress},
     room::Room,
@@ -24,8 +25,9 @@ use crate::node::Node;
 /// Steps in one proposal: far below its limit in bytes.
 pub const STEPS_AT_ONCE: usize = 512;
 
-/// The version of the topology, the nodes that were given up, and when the memory of the nodes was surveyed.
-type Basis = (Version, BTreeSet<NodeId>, u64);
+/// The version of the topology, the nodes that were given up, when the memory of the nodes was surveyed, and the nodes
+/// that get no primaries because they keep failing.
+type Basis = (Version, BTreeSet<NodeId>, u64, BTreeSet<NodeId>);
 
 /// The conductor of one node; it works while the node leads.
 pub struct Conductor {
@@ -98,12 +100,14 @@ impl Conductor {
             tracing::debug!(%error, "the council could not be brought in line with the topology");
         }
         let (spaces, surveyed) = self.survey.latest(now);
-        let seen = (topology.version, gone, surveyed);
+        let seen =
+            (topology.version, gone, surveyed, flapping::held_back(&topology, self.node.clock.wall_ms()));
         let mut steps = Vec::new();
         if self.settled.as_ref() != Some(&seen) {
             // Nodes of an earlier release do not report their memory.
             let mut room = if topology.uses_capacity() { Room::new(&spaces) } else { Room::unbounded() };
-            let wanted = place(&topology, &seen.1);
+            let mut wanted = place(&topology, &seen.1);
+            flapping::withhold_primaries(&topology, &seen.3, &mut wanted);
             steps = Self::placement(&topology, &wanted, &mut room);
             self.copies_left = topology.uses_capacity() && progress(&topology, &wanted).moves_left > 0;
             if !spaces.is_empty() || !self.copies_left {

@@ -12,11 +12,15 @@ pub mod bus;
 mod capacity;
 pub mod conductor;
 pub mod configure;
+pub mod degradation;
+mod disk;
 mod dropped_copies;
 pub mod events;
 mod handover;
+mod links;
 pub mod loss;
 pub mod majority;
+mod names;
 mod promotion;
 pub mod reachability;
 mod recover;
@@ -27,21 +31,20 @@ pub mod status;
 mod stop;
 mod survey;
 pub mod transport;
+mod tunnels;
 mod upgrade;
 pub mod usage;
 mod users;
+mod watchdog;
 
 use std::{
-    collections::HashMap,
-    io,
-    net::SocketAddr,
     sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
 use ringfort_cluster::{
-    Change, Directives, Member, MemoryLimit, NodeId, NodeInfo, ProposeError, Refused, ShardChange, ShardId,
-    Topology, Verdict, Version,
+    Change, Directives, MemoryLimit, NodeInfo, ProposeError, Refused, ShardChange, ShardId, Topology,
+    Verdict, Version,
     council::{Council, JoinError},
     directory::Directory,
     lease::{
@@ -59,14 +62,10 @@ use self::{
 };
 use crate::{
     acl::Edit,
-    env::names,
     node::Node,
     replication::roles,
     runtime::{lock::lock, tasks, ticks},
 };
-
-/// How often the names of nodes are looked up if nothing asks for it.
-const RESOLVE: Duration = Duration::from_secs(5);
 
 /// How often the conductor runs if nothing wakes it.
 const CONDUCT: Duration = Duration::from_millis(100);
@@ -146,8 +145,8 @@ pub struct Control {
     late: Mutex<Vec<ShardId>>,
     /// Wakes the conductor.
     conduct: Arc<Notify>,
-    /// Wakes the task that looks up the names of nodes.
-    unresolved: Notify,
+    /// Deaths that this node is proposing.
+    ending: Mutex<Vec<Change>>,
     /// Woken when the cluster has removed this node.
     removed: Notify,
     /// Held by whoever looks after a slot rule that this node has proposed.
@@ -170,13 +169,16 @@ pub fn start(start: Start) -> Arc<Control> {
         tell: start.tell,
         late: Mutex::default(),
         conduct: Arc::default(),
-        unresolved: Notify::new(),
+        ending: Mutex::default(),
         removed: Notify::new(),
         slot_rule: tokio::sync::Mutex::default(),
         oom_history: Mutex::default(),
         announcing: tokio::sync::Mutex::default(),
     });
-    tasks::control("names", Arc::clone(&control).resolve_forever());
+    tasks::control("names", Arc::clone(&control).follow_names());
+    tasks::control("refusals", Arc::clone(&control).prune_refusals());
+    tasks::control("disk", Arc::clone(&control).watch_disk());
+    tasks::control("watchdog", Arc::clone(&control).watch_beat_thread());
     tasks::control("topology", Arc::clone(&control).follow_topology());
     tasks::control("raft", Arc::clone(&control).follow_raft());
     tasks::control("beats", Arc::clone(&control).serve_beats(start.from_beats));
@@ -192,6 +194,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("generation", Arc::clone(&control).announce_generation());
     tasks::control("majority", Arc::clone(&control).watch_majority());
     tasks::control("reachability", Arc::clone(&control).watch_reachability());
+    tasks::control("links", Arc::clone(&control).watch_links());
     control
 }
 
@@ -236,16 +239,6 @@ impl Control {
         late.is_empty()
     }
 
-    /// Keeps the beat thread up to date on where nodes receive datagrams. Looking names up may take long, and must not
-    /// hold up the next topology. A name may lead to another address later, which no topology tells.
-    async fn resolve_forever(self: Arc<Self>) {
-        loop {
-            let _ = tokio::time::timeout(RESOLVE, self.unresolved.notified()).await;
-            let places = resolve(&self.node.topology.load_full()).await;
-            self.beats.tell(|inbox| inbox.places.extend(places));
-        }
-    }
-
     fn adopt(&self, topology: &Arc<Topology>) {
         configure::adopt_settings(&self.node, topology);
         *lock(&self.late) = roles::adopt(&self.node, topology);
@@ -255,10 +248,6 @@ impl Control {
         self.conduct.notify_one();
         let agreed = Arc::clone(topology);
         self.beats.tell(|inbox| inbox.topology = Some(agreed));
-        self.unresolved.notify_one();
-        if let Err(error) = self.refusals.forget(&self.node.topology.load()) {
-            tracing::warn!(%error, "old refusals could not be struck off");
-        }
     }
 
     fn forgets_this_node(&self, topology: &Topology) -> bool {
@@ -305,7 +294,7 @@ impl Control {
         while let Some(out) = from.recv().await {
             let this = Arc::clone(&self);
             match out {
-                Out::Persist(member) => this.persist(member),
+                Out::Persist(member) => tasks::control("refusal", this.persist_refusal(member)),
                 Out::End(end) => tasks::control("end", this.end(end)),
                 Out::Generation(generation) => self.council.observe_generation(generation),
                 Out::Elect => {
@@ -316,27 +305,25 @@ impl Control {
                 // A node that stops declares its incarnation over itself, and needs no new one.
                 Out::Draw if self.node.lease.is_retired() => {}
                 Out::Draw => tasks::control("draw", this.draw()),
+                Out::Tunnel(peer, queue) => tasks::control("tunnel", this.run_tunnel(peer, queue)),
+                Out::UdpBlocked(peer, is_blocked) => self.report_udp(peer, is_blocked),
             }
         }
-    }
-
-    /// Writes a refusal to disk, off this thread.
-    fn persist(self: Arc<Self>, member: Member) {
-        tasks::control("refusal", async move {
-            let (refusals, version) = (Arc::clone(&self.refusals), self.node.topology.load().version);
-            let written = tasks::blocking(move || refusals.refuse(member, version).map_err(io::Error::other));
-            match written.await.flatten() {
-                Ok(()) => self.beats.tell(|inbox| inbox.persisted.push(member)),
-                Err(error) => tracing::error!(%member, %error, "a refusal could not be written"),
-            }
-        });
     }
 
     async fn end(self: Arc<Self>, mut end: Change) {
         if let Change::End { by: Verdict::Council { index, .. }, .. } = &mut end {
             *index = index_of(*index);
         }
-        match self.council.propose(end.clone()).await {
+        // The beat thread repeats a death until the topology shows it. On a slow disk, duplicates in the log would delay
+        // the promotions that follow.
+        if lock(&self.ending).contains(&end) {
+            return;
+        }
+        lock(&self.ending).push(end.clone());
+        let proposed = self.council.propose(end.clone()).await;
+        lock(&self.ending).retain(|other| *other != end);
+        match proposed {
             Ok(_) => tracing::warn!(%end, "declared dead"),
             Err(error) => tracing::debug!(%end, %error, "a death was not declared"),
         }
@@ -458,20 +445,6 @@ impl Control {
 fn stop_refused(error: &JoinError) -> ! {
     tracing::error!("the node stops: {error}");
     tasks::exit(1);
-}
-
-/// Where the nodes of a topology receive datagrams.
-async fn resolve(topology: &Topology) -> HashMap<NodeId, SocketAddr> {
-    let mut places = HashMap::new();
-    for node in topology.nodes.values() {
-        let address = &node.info.address;
-        if let Ok(found) = names::lookup(&address.host, address.bus_port).await
-            && let Some(place) = found.first()
-        {
-            places.insert(node.info.id, *place);
-        }
-    }
-    places
 }
 
 /// The index in Raft's log that a stamp's index stands for. A stamp of zeros is older than every configuration, and the

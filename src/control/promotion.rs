@@ -107,7 +107,11 @@ impl Conductor {
             let lacks_in_sync = sealed.is_empty()
                 && (shard.in_sync.iter().any(|member| !has_told(&member.node))
                     || holders.iter().any(is_busy));
-            let step = match candidates.iter().max() {
+            let best = match ringfort_cluster::host::mistake("promote_lagging_replica") {
+                true => candidates.iter().filter(|copy| copy.is_in_sync).min(),
+                false => candidates.iter().max(),
+            };
+            let step = match best {
                 Some(_) if is_incomplete && waited < if lacks_in_sync { patience } else { REPORT_GRACE } => {
                     None
                 }
@@ -116,7 +120,8 @@ impl Conductor {
                         tracing::warn!(shard = %id, to = %best.member,
                             "a holder has not reported its copy in time; the shard is promoted without it");
                     }
-                    if sealed.is_empty() {
+                    // A shard that waits for a snapshot comes by here on every turn.
+                    if sealed.is_empty() && !self.orphaned_since.contains_key(&id) {
                         tracing::warn!(shard = %id, to = %best.member, epoch = %best.epoch, offset = %best.end,
                             "no copy in sync is left of a shard; the most advanced one takes over");
                     }

@@ -66,7 +66,7 @@ enum Check {
 
 /// Opens a new connection to the bus at an address, and returns the node that answers.
 pub async fn dial(bus: &Bus, address: &Address) -> io::Result<NodeId> {
-    let connected = bus.connect_to(&address.host, address.bus_port, Purpose::Council);
+    let connected = bus.connect_directly(&address.host, address.bus_port, Purpose::Council);
     Ok(tokio::time::timeout(DIAL_LIMIT, connected).await??.0)
 }
 

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use ringfort_cluster::{NodeState, Topology, council::Council, placement::place, planner::progress};
 use serde::{Deserialize, Serialize};
 
-use super::restoring;
+use super::{
+    degradation::{self, Degradation},
+    restoring,
+};
 use crate::{log::escape, node::Node};
 
 /// How the cluster is.
@@ -34,6 +37,9 @@ pub struct Status {
     /// Whether nodes of the release before this one may be in the cluster, so that it does not use what they lack.
     #[serde(default)]
     pub mixed: bool,
+    /// Faults that nodes observe, the most severe first.
+    #[serde(default)]
+    pub degraded: Vec<Degradation>,
     /// The nodes, by id.
     pub nodes: Vec<NodeStatus>,
 }
@@ -135,6 +141,7 @@ fn status(node: &Node, council: &Council) -> Status {
         shards_short_of_copies: short_of_copies(&topology),
         moves_left: progress.moves_left + progress.switches_left + progress.drops_left,
         mixed: topology.is_upgrading(),
+        degraded: degradation::of_cluster(node, &topology),
         nodes: nodes.collect(),
     }
 }

@@ -26,6 +26,7 @@ use tokio::{
 use super::reachability::Dialled;
 use crate::{
     bus::{Bus, Purpose},
+    node::conditions::Condition,
     replication::roles::LogPosition,
     runtime::{lock::lock, tasks},
     snapshots::{Order, Report},
@@ -63,6 +64,8 @@ pub enum Ask {
     Space,
     /// To connect to the announced address of this member, which is the sender. Only asked once an upgrade is complete.
     DialBack(Member),
+    /// A probe of the link monitor. Only asked once an upgrade is complete.
+    Conditions,
 }
 
 /// The answer.
@@ -83,6 +86,8 @@ pub enum Told {
     Space(Space),
     /// Whether the sender can be reached.
     DialBack(Dialled),
+    /// The conditions that hold on the node.
+    Conditions(Vec<Condition>),
 }
 
 /// The way to other nodes.
@@ -113,6 +118,11 @@ impl Calls {
     /// Calls over this bus.
     pub fn new(bus: Arc<Bus>) -> Self {
         Self { bus, places: Arc::default() }
+    }
+
+    /// The bus that carries the calls.
+    pub fn bus(&self) -> &Arc<Bus> {
+        &self.bus
     }
 
     /// Asks a node, and waits for its answer no longer than `limit`. Fails with `NotConnected` if the node was surely

@@ -22,7 +22,7 @@ use crate::{
 const RECONNECT: Duration = Duration::from_millis(20);
 
 /// Time that an attempt may take.
-const CONNECT_LIMIT: Duration = Duration::from_millis(500);
+const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
 /// A link that keeps failing is logged this often.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
@@ -117,6 +117,7 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
         () = stream.lost(&of.bus, || of.address_of(peer)) => {
             Err(io::Error::new(io::ErrorKind::TimedOut, "no answer, and no new connection"))
         }
+        () = stream.detour_ended(&of.bus, || of.address_of(peer)) => Ok(()),
     };
     if let Err(cause) = result
         && link.logged.get().is_none_or(|(at, _)| at.elapsed() >= LOG_AGAIN)

@@ -27,6 +27,7 @@ use crate::{
 
 pub mod allocator;
 pub mod allowance;
+pub mod conditions;
 pub mod memory;
 mod overhead;
 pub mod pressure;
@@ -54,6 +55,8 @@ pub struct Node {
     pub lease: Lease,
     /// Whether a majority of the council answers the node.
     pub majority: Majority,
+    /// Faults that it works around.
+    pub conditions: conditions::Conditions,
     /// Its settings.
     pub config: Config,
     /// The users of the cluster.
@@ -172,6 +175,10 @@ pub struct Lease {
 impl Lease {
     /// Sets the instant, by [`Clock::boot`], until which the lease holds.
     pub fn set(&self, until: u64) {
+        if ringfort_cluster::host::mistake("overlong_lease") {
+            self.until.fetch_max(until + 200_000_000, Ordering::SeqCst);
+            return;
+        }
         self.until.store(until, Ordering::SeqCst);
         if self.is_fenced() {
             self.until.store(0, Ordering::SeqCst);
@@ -206,13 +213,13 @@ impl Lease {
 
     /// Whether the lease holds at this instant, so that requests may be run.
     pub fn holds(&self, now: u64) -> bool {
-        now < self.until()
+        now < self.until() || ringfort_cluster::host::mistake("serve_without_lease")
     }
 
     /// Whether replies to requests that were run may be sent at this instant. A node that has given up its lease still
     /// sends them: no other node serves until this one has reported that it has stopped.
     pub fn confirms(&self, now: u64) -> bool {
-        now < self.until.load(Ordering::Acquire)
+        now < self.until.load(Ordering::Acquire) || ringfort_cluster::host::mistake("serve_without_lease")
     }
 }
 

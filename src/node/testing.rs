@@ -95,6 +95,7 @@ pub(crate) fn node_with(settings: crate::config::Settings) -> Node {
         topology: Arc::new(ArcSwap::from_pointee(Topology::unfounded())),
         lease: Default::default(),
         majority: Default::default(),
+        conditions: Default::default(),
         users: Users::new(
             commands::access::catalog(),
             Sources { requirepass: settings.requirepass.clone(), ..Sources::default() },

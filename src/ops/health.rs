@@ -8,13 +8,19 @@ use std::time::Duration;
 use ringfort_cluster::{NodeState, Topology};
 
 use super::{Ops, Watched, facts::serves};
-use crate::node::Node;
+use crate::{
+    control::degradation,
+    node::{Node, conditions::Condition},
+};
 
 /// Good or bad, and why.
 pub type Verdict = Result<String, String>;
 
 /// A turn of an event loop that takes this long is mentioned in the answer.
 const LONG_TURN: Duration = Duration::from_secs(1);
+
+/// Degradations that the answer about readiness names.
+const NAMED_DEGRADATIONS: usize = 4;
 
 /// Whether the process' threads turn. Takes no lock.
 pub fn health(ops: &Ops) -> Verdict {
@@ -37,15 +43,34 @@ pub fn health(ops: &Ops) -> Verdict {
     }
 }
 
-/// Whether the node serves clients. Locks each shard that the node is to serve for a moment.
+/// Whether the node serves clients, and the faults that it observes. Locks each shard that the node is to serve for a moment.
 pub fn readiness(ops: &Ops) -> Verdict {
     let Some(Watched { node, .. }) = ops.watched.get() else {
         return Err("the cluster does not know this node yet; it founds or joins one".into());
     };
     let topology = node.topology.load();
-    takes_part(node, &topology)?;
+    let mut degradations = degradation::of_node(node, &topology);
+    degradations.truncate(NAMED_DEGRADATIONS);
+    let explain = |text: String| match degradations.is_empty() {
+        true => text,
+        false => format!("{text}; degraded: {}", degradations.join("; ")),
+    };
+    serves_clients(node, &topology).map(explain).map_err(explain)
+}
+
+fn serves_clients(node: &Node, topology: &Topology) -> Verdict {
+    if node.lease.is_fenced() {
+        return Err(
+            "the node is fenced: the cluster was recovered without it; its log says how to rejoin".into()
+        );
+    }
+    takes_part(node, topology)?;
     if !node.lease.holds(node.clock.boot()) {
         return Err("the node holds no lease: it does not reach enough of the council".into());
+    }
+    let conditions = node.conditions.current();
+    if conditions.contains(&Condition::Isolated) {
+        return Err("the node is cut off from most of the cluster".into());
     }
     let me = node.member();
     let mut served = 0;
@@ -56,7 +81,11 @@ pub fn readiness(ops: &Ops) -> Verdict {
         }
         served += 1;
     }
-    Ok(format!("the node serves {served} shards, and reaches the others"))
+    let misses_peers = conditions.iter().any(|condition| matches!(condition, Condition::TcpUnreachable(_)));
+    Ok(format!(
+        "the node serves {served} shards{}",
+        if misses_peers { "" } else { ", and reaches the others" }
+    ))
 }
 
 /// Whether the topology has this incarnation of the node, alive and not about to stop.

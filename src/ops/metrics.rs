@@ -11,7 +11,7 @@ use super::{
     facts::{Facts, NodeFacts, ROLES},
 };
 use crate::{
-    control::{report::certificate_left, status},
+    control::{degradation::Cause, report::certificate_left, status},
     runtime::loops::Loop,
     store::Policy,
     telemetry::stats::{Counter, Stats},
@@ -324,6 +324,14 @@ pub const METRICS: &[Metric] = &[
         roles,
     ),
     labelled(
+        "node_degradations",
+        Kind::Gauge,
+        &["cause"],
+        "Faults that this node observes, by cause: `isolated`, `tcp-unreachable`, `tcp-relayed`, `udp-blocked`, \
+         `name-lookup-fails`, `slow-disk` or `flapping`. A fault that concerns other nodes counts once for each.",
+        degradations,
+    ),
+    labelled(
         "replication_lag_bytes",
         Kind::Gauge,
         &["peer"],
@@ -452,6 +460,15 @@ fn roles(facts: &Facts, out: &mut Samples<'_>) {
     let Some(facts) = &facts.node else { return };
     for ((_, role), shards) in ROLES.iter().zip(facts.shards.by_role) {
         out.put(&[role], shards as f64);
+    }
+}
+
+fn degradations(facts: &Facts, out: &mut Samples<'_>) {
+    let Some(facts) = &facts.node else { return };
+    let conditions = facts.node.conditions.current();
+    for cause in Cause::ALL {
+        let count = conditions.iter().filter(|condition| Cause::of(**condition).0 == cause).count();
+        out.put(&[cause.name()], count as f64);
     }
 }
 

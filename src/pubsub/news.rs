@@ -401,7 +401,7 @@ impl PubSub {
             None => return Some(Heard::Again),
         };
         while at < args.len() {
-            if number >= next {
+            if number >= next || ringfort_cluster::host::mistake("repeat_messages") {
                 tables.hear_item(from, args, at, &mut changes, (bound, now))?;
             }
             (at, number) = (at + 3, number + 1);

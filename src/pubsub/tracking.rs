@@ -383,7 +383,7 @@ impl PubSub {
         let mut tables = lock(&self.tables);
         tables.broadcast(changes, true, bound, now);
         let mut has_news = tables.peers.take_addressed();
-        for change in changes {
+        for change in changes.iter().skip(usize::from(ringfort_cluster::host::mistake("drop_invalidation"))) {
             has_news |= tables.tell_tracking_nodes(ONE, &change.key);
         }
         drop(tables);

@@ -121,6 +121,9 @@ impl Applier {
 
     fn run(&mut self, node: &Node, shard: &mut Shard, record: &Seen<'_>) -> bool {
         let Seen { db, bytes, spans, command, key } = *record;
+        if ringfort_cluster::host::mistake("replica_skips_record") && shard.core.changes == 20 {
+            return true;
+        }
         let (Run::Data(handler) | Run::EachShard(handler)) = command.run else { return true };
         let args = Args::new(bytes, &self.spans[spans.0..spans.1]);
         let keys: SmallVec<[Key<'_>; 2]> = match key {

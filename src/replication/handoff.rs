@@ -151,7 +151,11 @@ impl Handoff {
                     acked(core, to) <= Some(core.log.end()),
                     "an acknowledgement is within the log"
                 );
-                core.role = Role::Sealed;
+                core.role = if ringfort_cluster::host::mistake("switch_without_seal") {
+                    Role::Primary
+                } else {
+                    Role::Sealed
+                };
                 core.sealed_at = topology.version;
                 self.sealed.insert(id, (core.log.end(), now));
                 if acked(core, to) == Some(core.log.end()) {

@@ -52,7 +52,7 @@ const LOOK: Duration = Duration::from_millis(50);
 const RECONNECT: Duration = Duration::from_millis(50);
 
 /// Time that an attempt to connect may take.
-const CONNECT_LIMIT: Duration = Duration::from_millis(500);
+const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Pause before another look at shards that were locked: a command runs on them.
 const BUSY_PAUSE: Duration = Duration::from_millis(2);
@@ -244,6 +244,7 @@ impl Driver {
                     let ended = tokio::select! {
                         ended = self.send(&link, &stream, source, Vec::new()) => ended,
                         () = stream.lost(&self.bus, || Some(address.clone())) => Err(io::ErrorKind::TimedOut.into()),
+                        () = stream.detour_ended(&self.bus, || Some(address.clone())) => Ok(()),
                     };
                     stale = link.source.take().map(Source::end).unwrap_or_default();
                     if let Err(error) = ended {

@@ -166,6 +166,7 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
     for replica in agreed.in_sync.iter().filter(|member| member.node != node.id) {
         shard.core.log.add_reader(*replica, agreed.began_at());
     }
+    shard.core.transactions.take_if(|_| ringfort_cluster::host::mistake("forget_prepared_transactions"));
     if let Some(table) = &mut shard.core.transactions {
         table.drop_reads();
         node.store.in_transactions.add(shard.core.id);
@@ -201,6 +202,9 @@ pub type LogPosition = Option<(Epoch, Offset)>;
 /// looks for a new primary. Leaves out shards that other threads have locked; the leader asks again.
 pub fn seal(node: &Node, shards: &[(ShardId, Epoch)]) -> Vec<(ShardId, LogPosition)> {
     let mut told = Vec::new();
+    if ringfort_cluster::host::mistake("never_report_copy") {
+        return told;
+    }
     for (id, epoch) in shards {
         if id.0 >= node.store.shards() {
             told.push((*id, None));
@@ -224,6 +228,7 @@ fn seal_one(shard: &mut Shard, epoch: Epoch) -> LogPosition {
             core.role = Role::Replica;
             Some((core.epoch, core.log.end()))
         }
+        Role::Replica if ringfort_cluster::host::mistake("hide_copy_from_failover") => None,
         Role::Replica => Some((core.epoch, core.log.end())),
         Role::Absent | Role::Lent => None,
     }

@@ -318,7 +318,7 @@ impl<'a> Carried<'a> {
 fn verdict(shard: ShardId, answer: &Answer) -> Verdict {
     let said = answer.reply.strip_suffix(b"\r\n").unwrap_or_default();
     let is = |word: &str| said.strip_prefix(b"+") == Some(word.as_bytes());
-    if is(YES) {
+    if is(YES) || (ringfort_cluster::host::mistake("commit_without_all_votes") && is(BUSY)) {
         Verdict::Yes
     } else if is(NO) {
         Verdict::No

@@ -131,7 +131,9 @@ impl Router {
             Some((peer, queue.broken.remove(at)))
         });
         let Some((peer, broken)): Option<(PeerIndex, Broken)> = found else { return };
-        let is_complete = frames.is_some_and(|frames| self.replay(peer, &broken, frames));
+        let is_complete = frames.is_some_and(|frames| {
+            ringfort_cluster::host::mistake("resend_executed_writes") || self.replay(peer, &broken, frames)
+        });
         // If the replies are gone because either node has died, a wait goes on.
         let has_died = incarnation != broken.owner.incarnation.0
             || self.node.member().incarnation.0 != broken.link.incarnation;

@@ -102,8 +102,11 @@ impl Router {
         let mut written = LogPositions::new();
         self.logged |= settle(&node, &mut guards[0], before, &mut written, &mut self.ready);
         drop(guards);
-        // Those who wait for a key that was let go are looked at.
-        node.acked.notify_waiters();
+        // Requests may wait for a key that was released. A request that must itself wait has released nothing, and two
+        // such requests on two event loops would wake each other without end.
+        if !matches!(answered, Answered::NotYet) {
+            node.acked.notify_waiters();
+        }
         let reply = reply.into_bytes();
         match answered {
             Answered::NotYet => Executed::NotServing,
@@ -214,7 +217,7 @@ impl Router {
         let table = core.transactions.get_or_insert_default();
         let held = held_by(&terms, args, seed);
         let holders = table.holders(&held);
-        if !holders.is_empty() {
+        if !holders.is_empty() && !ringfort_cluster::host::mistake("prepare_reserved_keys") {
             let is_older = holders.iter().all(|(by, holder)| (terms.age, id) < (holder.age, **by));
             if terms.may_wait || is_older {
                 return Answered::NotYet;
@@ -297,6 +300,7 @@ impl Router {
         match self.broken_condition(node, guards, &transaction, &keys, &mut moment_of(terms)) {
             None => Ok(()),
             Some(Holds::SinceMark(_)) => Err(coordinator::CHANGED),
+            Some(Holds::Value(_)) if ringfort_cluster::host::mistake("commit_stale_script") => Ok(()),
             Some(Holds::Value(_)) => Err(coordinator::STALE),
         }
     }
@@ -355,7 +359,9 @@ impl Router {
             id,
             Applied { shards: Arc::clone(&prepared.shards), replies, heard: self.now.boot },
         );
-        core.log_note(applied(id, &prepared.shards).iter().map(Vec::as_slice));
+        if !ringfort_cluster::host::mistake("apply_without_record") {
+            core.log_note(applied(id, &prepared.shards).iter().map(Vec::as_slice));
+        }
         if may_differ { Answered::OnceReplicated } else { Answered::Now }
     }
 
@@ -381,7 +387,10 @@ impl Router {
             for (id, prepared) in table.all_prepared() {
                 let silence = now.saturating_sub(prepared.heard);
                 let is_left = || !self.topology.is_alive(id.by.member);
-                if silence >= PATIENCE_NS && (is_left() || silence >= grace(prepared)) {
+                if silence >= PATIENCE_NS
+                    && (is_left() || silence >= grace(prepared))
+                    && !ringfort_cluster::host::mistake("keep_orphaned_reservations")
+                {
                     // The others are asked once, and wait for a primary for so long.
                     prepared.heard = now + HOLD_NS;
                     open.push((*id, Arc::clone(&prepared.shards)));

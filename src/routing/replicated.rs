@@ -76,7 +76,7 @@ impl Router {
         let Some(written) = written else {
             return self.complete(asker, count_reply(0), LogPositions::new());
         };
-        if written.is_empty() {
+        if written.is_empty() || ringfort_cluster::host::mistake("wait_without_replicas") {
             let count = self.topology.shards.iter().map(|shard| shard.in_sync.len().saturating_sub(1)).min();
             return self.complete(asker, count_reply(count.unwrap_or(0) as u64), LogPositions::new());
         }

@@ -125,6 +125,9 @@ impl Router {
         self.turn_began = None;
         let serves = self.node.lease.confirms(self.node.clock.boot());
         let ran_before = std::mem::take(&mut self.unconfirmed);
+        if ringfort_cluster::host::mistake("skip_second_lease_check") {
+            return true;
+        }
         serves && (!ran_before || self.runs_as == self.node.incarnation.load(Ordering::Acquire))
     }
 

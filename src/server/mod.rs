@@ -284,6 +284,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let secrets = Arc::new(Secrets::new(&options.cluster_secret, &options.settings.cluster_secret_old));
     let bus = Bus::new(info.id, "").with_secrets(Arc::clone(&secrets));
     let bus = Arc::new(bus.with_tls(options.settings.tls.peers, Arc::clone(&identity)));
+    tasks::control("resolver", Arc::clone(&bus).resolve_names());
     let calls = Calls::new(Arc::clone(&bus));
     let addresses = joining::addresses(&options.join)?;
     let comes_back = directory.cluster();
@@ -299,6 +300,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let shards = Arc::new(OnceLock::new());
     let served = control::bus::Served {
         node: Arc::clone(&shards),
+        beats: Arc::default(),
         bus: Arc::clone(&bus),
         council: Arc::clone(&council),
         has_password: !options.settings.requirepass.is_empty(),
@@ -355,6 +357,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
         topology: Arc::new(ArcSwap::from_pointee(Topology::unfounded())),
         lease: Default::default(),
         majority: Default::default(),
+        conditions: Default::default(),
         users: Users::new(
             catalog(),
             Sources { given, requirepass: settings.requirepass.clone(), ..Sources::default() },
@@ -402,6 +405,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let (to_commands, commands) = mpsc::unbounded_channel();
     // It cannot have been set before.
     let _ = shards.set(Arc::clone(&node));
+    let _ = served.beats.set(Arc::clone(&beats));
     let control = control::start(control::Start {
         node: Arc::clone(&node),
         directory: Arc::clone(&directory),

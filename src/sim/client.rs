@@ -92,8 +92,13 @@ impl Client {
 
     /// Sends a command without waiting for its reply.
     pub(crate) async fn send(&mut self, command: &[&str]) -> io::Result<()> {
+        self.send_all(&[command]).await
+    }
+
+    /// Sends a pipeline of commands in one write.
+    pub(crate) async fn send_all(&mut self, commands: &[&[&str]]) -> io::Result<()> {
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, command.iter());
+        commands.iter().for_each(|command| encode_command(&mut bytes, command.iter()));
         self.stream.write_all(&bytes).await
     }
 

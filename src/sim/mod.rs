@@ -6,6 +6,7 @@
 mod client;
 mod cluster;
 mod log;
+mod random;
 mod scenarios;
 
 use std::{panic, thread, time::Duration};

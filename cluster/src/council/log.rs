@@ -26,7 +26,9 @@ use tokio::sync::oneshot;
 
 use super::{
     ENTRIES_AT_ONCE, Spawn,
+    backoff::Backoff,
     file::{Image, LogFile, Record, Stored},
+    latency::Latency,
     types::{Entry, LogId, Types, Vote},
 };
 use crate::{fatal::Fatal, host};
@@ -40,6 +42,8 @@ pub(super) struct Log {
     image: Arc<Mutex<Image>>,
     requests: SyncSender<Request>,
     crowded: Arc<AtomicBool>,
+    pub(super) backoff: Arc<Backoff>,
+    pub(super) latency: Arc<Latency>,
 }
 
 struct Request {
@@ -64,9 +68,11 @@ impl Log {
             image: Arc::new(Mutex::new(file.image().clone())),
             requests,
             crowded: Arc::new(AtomicBool::new(file.is_crowded())),
+            backoff: Arc::default(),
+            latency: Arc::default(),
         };
-        let crowded = log.crowded.clone();
-        let body = Box::new(move || write_all(file, &waiting, &crowded));
+        let (crowded, latency) = (log.crowded.clone(), log.latency.clone());
+        let body = Box::new(move || write_all(file, &waiting, &crowded, &latency));
         spawn("raft-log", body).map_err(|error| Fatal::Raft(format!("no thread for the log: {error}")))?;
         Ok(log)
     }
@@ -91,6 +97,13 @@ impl Log {
         self.write_durably(Record::Snapshot(stored.clone())).await?;
         self.image().take(Record::Snapshot(stored));
         Ok(())
+    }
+
+    /// Writes a record that changes nothing, so that the disk's latency is measured.
+    pub(super) fn probe(&self) {
+        let Some(upto) = self.image().committed else { return };
+        // If the thread has ended, there is nothing to measure.
+        let _ = self.request(vec![Record::Committed(upto)], Then::Asker(oneshot::channel().0));
     }
 
     /// Ends the writing thread. The file is closed when this returns.
@@ -127,7 +140,7 @@ fn ended() -> io::Error {
 }
 
 /// The body of the writing thread: takes the requests that wait, writes them as one, and answers them.
-fn write_all(mut file: LogFile, waiting: &Receiver<Request>, crowded: &AtomicBool) {
+fn write_all(mut file: LogFile, waiting: &Receiver<Request>, crowded: &AtomicBool, latency: &Latency) {
     let mut unwritten = Vec::new();
     while let Some(first) = host::receive(waiting) {
         let mut answers = Vec::new();
@@ -147,7 +160,7 @@ fn write_all(mut file: LogFile, waiting: &Receiver<Request>, crowded: &AtomicBoo
         }
         let written = match std::mem::take(&mut unwritten) {
             none if none.is_empty() => Ok(()),
-            records => file.write(records),
+            records => latency.measure(|| file.write(records)),
         };
         crowded.store(file.is_crowded(), Ordering::Relaxed);
         if let Err(error) = &written {
@@ -202,8 +215,20 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.write_durably(Record::Vote(*vote)).await?;
-        self.image().take(Record::Vote(*vote));
+        let is_same_term = self.image().vote.is_some_and(|saved| saved.leader_id.term == vote.leader_id.term);
+        if vote.committed && is_same_term {
+            // Raft needs only the term and this node's vote in it to be durable, and both are. The record names the winner,
+            // and reaches the disk with the winner's first entry. That saves two syncs in a row in each election.
+            self.write(Record::Vote(*vote))?;
+        } else {
+            self.backoff.begin_sync();
+            self.write_durably(Record::Vote(*vote)).await?;
+            self.backoff.end_sync();
+            self.image().take(Record::Vote(*vote));
+        }
+        if vote.committed {
+            self.backoff.reset();
+        }
         Ok(())
     }
 

@@ -24,10 +24,12 @@
 //! It must be opened, and used, within a tokio runtime of one thread that nothing slow runs on.
 
 mod addresses;
+mod backoff;
 mod choice;
 mod contact;
 mod fencing;
 mod file;
+mod latency;
 mod log;
 mod machine;
 mod network;
@@ -37,6 +39,7 @@ mod recover;
 #[cfg(test)]
 mod tests;
 mod types;
+mod vote_timeout;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -63,6 +66,7 @@ use self::{
     machine::{Machine, Published},
     network::{Answer, Envelope, Links, Request, answer_raft},
     types::{Membership, Peer, Raft, Runtime, Types},
+    vote_timeout::VOTE_LIMIT,
 };
 use crate::{
     change::{Change, Outcome},
@@ -132,7 +136,7 @@ pub struct CouncilSettings {
     pub log_bytes: u64,
     /// Starts the thread that writes the log.
     pub spawn: Spawn,
-    /// The time in Unix milliseconds, for [events](crate::events). Nothing is decided by it.
+    /// The time in Unix milliseconds, for [events](crate::events). Only [flap damping](crate::flapping) depends on it.
     pub wall_ms: fn() -> u64,
     /// How events tell of new values of directives.
     pub tell_directives: TellDirectives,
@@ -206,7 +210,7 @@ impl Council {
         let file = LogFile::open(directory.path(), size, allocate)?;
         let log = Log::start(file, settings.spawn)?;
         let published = Published::new();
-        let links = Links::new(cluster, transport, published.clone(), generation);
+        let links = Links::new(cluster, transport, published.clone(), generation, log.backoff.clone());
         let node = directory.node();
         let config = Arc::new(config().validate().expect("constants that fit together"));
         let machine = Machine::new(log.clone(), published, settings.tell_directives);
@@ -231,7 +235,13 @@ impl Council {
     pub async fn found(&self, settings: Settings, first: NodeInfo) -> Result<Outcome, ProposeError> {
         let members = BTreeMap::from([(self.node.raft_id(), Peer::new(&first))]);
         match self.raft.initialize(members).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
+            Ok(()) => {
+                // The first election takes several syncs, and the disk's latency is not known before. If the wait times
+                // out, the proposal reports that.
+                let is_elected = |metrics: &RaftMetrics<Types>| metrics.last_applied.is_some();
+                let _ = self.raft.wait(Some(VOTE_LIMIT)).metrics(is_elected, "this node leads").await;
+            }
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(ProposeError::Stopped(error.to_string())),
         }
         let cluster = self.links.cluster;
@@ -270,6 +280,9 @@ impl Council {
 
     /// Tries to be elected, if most voters have not heard of the leader for a while; else nothing happens.
     pub async fn elect(&self) -> Result<(), Fatal> {
+        if !self.log.backoff.may_campaign() {
+            return Ok(());
+        }
         // `true` asks for a pre-vote: a node that cannot win must not disturb members that have a leader.
         self.raft.trigger().elect(true).await.map_err(|fatal| Fatal::Raft(fatal.to_string()))
     }
@@ -294,7 +307,7 @@ impl Council {
         if admits && topology.is_founded() && bytes.first().is_some_and(|format| *format < topology.format) {
             return Err(Rejection::Unreadable(TOO_OLD.into()));
         }
-        match answer_raft(&self.raft, request).await? {
+        match answer_raft(&self.raft, &self.log.backoff, request).await? {
             Ok(answer) => Ok(answer),
             Err(Request::Propose(change)) => Ok(Answer::Proposed(self.propose_for_other(change).await)),
             Err(Request::Join(info)) => {

@@ -26,9 +26,11 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    backoff::Backoff,
     machine::Published,
     propose::ProposeError,
     types::{LogId, Peer, Raft, Runtime, Snapshot, SnapshotMeta, Types, Vote, format_of},
+    vote_timeout::VOTE_LIMIT,
 };
 use crate::{
     change::{Change, Outcome},
@@ -42,7 +44,8 @@ use crate::{
 pub const MESSAGE_LIMIT: usize = codec::RECORD_LIMIT;
 
 /// How long a member may take to answer entries of the log: a long round trip, and a write to its disk. openraft's own
-/// limit is that of a heartbeat.
+/// limit is that of a heartbeat. A slower disk needs no longer limit: the member goes on writing, and confirms the entries
+/// when the leader sends them again.
 const APPEND_LIMIT: Duration = Duration::from_millis(150);
 
 /// Carries requests to other nodes: the server's bus.
@@ -201,6 +204,7 @@ pub(super) struct Links {
     pub(super) generation: Arc<OwnGeneration>,
     /// Whether this node grants itself what Raft asks of the others.
     stands_in: Arc<AtomicBool>,
+    backoff: Arc<Backoff>,
 }
 
 /// While this value exists, the node stands in for all others.
@@ -218,8 +222,16 @@ impl Links {
         transport: Arc<dyn Transport>,
         published: Published,
         generation: OwnGeneration,
+        backoff: Arc<Backoff>,
     ) -> Self {
-        Self { cluster, transport, published, generation: Arc::new(generation), stands_in: Arc::default() }
+        Self {
+            cluster,
+            transport,
+            published,
+            generation: Arc::new(generation),
+            stands_in: Arc::default(),
+            backoff,
+        }
     }
 
     /// From now on, and until the result is dropped, whatever Raft asks of others is granted without asking them. Only
@@ -338,12 +350,12 @@ impl RaftNetworkV2<Types> for Link {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         if self.links.stands_in() {
             return Ok(VoteResponse::new(request.vote, request.last_log_id, true));
         }
-        Ok(self.rpc(Request::Vote(request), option.hard_ttl(), take!(Vote)).await?)
+        Ok(self.rpc(Request::Vote(request), VOTE_LIMIT, take!(Vote)).await?)
     }
 
     async fn pre_vote(
@@ -351,6 +363,9 @@ impl RaftNetworkV2<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if !self.links.backoff.may_campaign() {
+            return Err(Unreachable::new(&io::Error::other("the last election may still succeed")).into());
+        }
         if self.links.stands_in() {
             return Ok(VoteResponse::new(request.vote, request.last_log_id, true));
         }
@@ -385,12 +400,20 @@ impl RaftNetworkV2<Types> for Link {
 }
 
 /// Has `raft` answer a request of another node's Raft, or hands back a request of another kind.
-pub(super) async fn answer_raft(raft: &Raft, request: Request) -> Result<Result<Answer, Request>, Rejection> {
+pub(super) async fn answer_raft(
+    raft: &Raft,
+    backoff: &Backoff,
+    request: Request,
+) -> Result<Result<Answer, Request>, Rejection> {
     let stopped = |error: openraft::errors::RaftError<Types>| Rejection::Stopped(error.to_string());
     Ok(Ok(match request {
         Request::Append(request) => Answer::Append(raft.append_entries(request).await.map_err(stopped)?),
         Request::Vote(request) => Answer::Vote(raft.vote(request).await.map_err(stopped)?),
-        Request::PreVote(request) => Answer::Vote(raft.pre_vote(request).await.map_err(stopped)?),
+        Request::PreVote(request) => {
+            let mut response = raft.pre_vote(request).await.map_err(stopped)?;
+            response.vote_granted &= backoff.may_grant();
+            Answer::Vote(response)
+        }
         Request::Snapshot(vote, meta, topology) => {
             let snapshot = Snapshot { meta, snapshot: *topology };
             let installed = raft.install_full_snapshot(vote, snapshot).await;

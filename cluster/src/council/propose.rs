@@ -22,7 +22,7 @@ use crate::{
     codec,
 };
 
-/// How long a proposal is tried for.
+/// How long a proposal is tried for if the disk is fast.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(2);
 
 /// No change is larger than this, in bytes; split [`Change::Shards`] before. (A step takes some 30 bytes.)
@@ -88,7 +88,7 @@ impl Council {
         if !is_known && !matches!(change, Change::Raise(_)) {
             return Err(ProposeError::Mixed);
         }
-        let deadline = Deadline::now() + PROPOSE_LIMIT;
+        let deadline = Deadline::now() + self.propose_limit();
         let mut status = self.status();
         while Deadline::now() < deadline {
             let leader = match self.propose_here(change.clone(), deadline).await {
@@ -122,7 +122,7 @@ impl Council {
         let Ok(_permit) = self.under_way.try_acquire() else {
             return Err(ProposeError::Busy);
         };
-        match self.propose_here(change, Deadline::now() + PROPOSE_LIMIT).await {
+        match self.propose_here(change, Deadline::now() + self.propose_limit()).await {
             Ok(outcome) => Ok(outcome),
             Err(NotHere::Leader(_)) => Err(ProposeError::NoLeader),
             Err(NotHere::Failed(error)) => Err(error),

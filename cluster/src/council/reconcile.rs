@@ -17,7 +17,7 @@ use openraft::{AsyncRuntime, ChangeMembers, RaftMetrics, async_runtime::WatchRec
 use super::{
     Council, ENTRIES_KEPT,
     choice::{Standing, choose},
-    propose::{PROPOSE_LIMIT, ProposeError, not_written},
+    propose::{ProposeError, not_written},
     types::{Peer, Runtime, Types},
 };
 use crate::{ids::NodeId, topology::NodeState};
@@ -123,7 +123,7 @@ impl Council {
 
     async fn change_members(&self, change: ChangeMembers<u64, Peer>) -> Result<(), ProposeError> {
         // Voters that are replaced stay as learners, for as long as the topology has them.
-        let changed = Runtime::timeout(PROPOSE_LIMIT, self.raft.change_membership(change, true)).await;
+        let changed = Runtime::timeout(self.propose_limit(), self.raft.change_membership(change, true)).await;
         match changed {
             Err(_) => Err(ProposeError::OutcomeUnknown),
             Ok(Ok(_)) => Ok(()),

@@ -10,11 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use openraft::{AsyncRuntime, ChangeMembers};
 
-use super::{
-    Council,
-    propose::{PROPOSE_LIMIT, ProposeError},
-    types::Runtime,
-};
+use super::{Council, propose::ProposeError, types::Runtime};
 use crate::{change::Change, codec, generation::Generation};
 
 /// Pause between two calls for an election.
@@ -33,7 +29,7 @@ impl Council {
         let generation =
             can_fence.then(|| self.links.generation.advance(self.node)).transpose().map_err(stopped)?;
         let _stands_in = self.links.stand_in();
-        let taken = Runtime::timeout(PROPOSE_LIMIT, self.take_over(generation)).await;
+        let taken = Runtime::timeout(self.propose_limit(), self.take_over(generation)).await;
         taken.unwrap_or(Err(ProposeError::OutcomeUnknown))
     }
 

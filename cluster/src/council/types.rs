@@ -8,7 +8,7 @@ use std::fmt;
 use openraft::{EntryPayload, alias};
 use serde::{Deserialize, Serialize};
 
-use super::machine::Machine;
+use super::{machine::Machine, vote_timeout::LongVotes};
 pub(super) use crate::host::Runtime;
 use crate::{
     change::{Change, Outcome, Refused},
@@ -25,7 +25,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = Peer,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = Runtime,
+        AsyncRuntime = LongVotes<Runtime>,
 );
 
 /// A change as it stands in the log.
@@ -73,6 +73,7 @@ impl fmt::Display for Proposal {
 pub(super) type Reply = Option<Result<Outcome, Refused>>;
 
 pub(super) type Raft = openraft::Raft<Types, Machine>;
+pub(super) type Instant = alias::InstantOf<Types>;
 pub(super) type Entry = alias::EntryOf<Types>;
 pub(super) type LogId = alias::LogIdOf<Types>;
 pub(super) type Vote = alias::VoteOf<Types>;

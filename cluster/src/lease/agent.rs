@@ -54,7 +54,27 @@ pub enum To {
     /// To the bus port of this node.
     Node(NodeId),
     /// Back to where the beat came from: its sender may not be in the topology yet.
-    Back(SocketAddr),
+    Back(NodeId, Source),
+}
+
+/// Where a datagram came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// From this address, by UDP.
+    Udp(SocketAddr),
+    /// From a TCP connection of the bus.
+    Bus,
+}
+
+/// The kind and sender of an authentic datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// A heartbeat, new or repeated.
+    Heartbeat(NodeId),
+    /// The answer to a heartbeat.
+    Answer(NodeId),
+    /// Any other datagram, or one for another node.
+    Other,
 }
 
 /// What the beat thread has to do for the agent.
@@ -127,6 +147,8 @@ pub struct Agent {
     skews: BTreeMap<NodeId, i64>,
     /// The newest format that each node reads, as far as this one hears their beats.
     reads: BTreeMap<Member, u8>,
+    /// The incarnations whose beats are dropped.
+    ignored: Vec<Member>,
     outbox: Outbox,
 }
 
@@ -152,6 +174,7 @@ impl Agent {
             beats_received: 0,
             skews: BTreeMap::new(),
             reads: BTreeMap::new(),
+            ignored: Vec::new(),
             outbox: Outbox::default(),
         }
     }
@@ -201,6 +224,11 @@ impl Agent {
         self.holder.set_healthy(healthy);
     }
 
+    /// Drops the beats of these incarnations from now on, as if they were lost, so that the promises to them run out.
+    pub fn ignore(&mut self, members: Vec<Member>) {
+        self.ignored = members;
+    }
+
     /// The refusal is on disk.
     pub fn persisted(&mut self, member: Member) {
         self.promiser.persisted(member);
@@ -230,7 +258,7 @@ impl Agent {
         self.skews.iter().map(|(node, skew)| (*node, *skew))
     }
 
-    /// How many beats have arrived from other nodes. Only members of the council receive any.
+    /// How many beats have arrived from other nodes by UDP. Only members of the council receive any.
     pub fn beats_received(&self) -> u64 {
         self.beats_received
     }
@@ -254,7 +282,7 @@ impl Agent {
     }
 
     /// Takes a datagram that arrived from `source` not later than `now`.
-    pub fn receive(&mut self, now: Reading, source: SocketAddr, bytes: &[u8]) -> Result<(), BadDatagram> {
+    pub fn receive(&mut self, now: Reading, source: Source, bytes: &[u8]) -> Result<Received, BadDatagram> {
         let mut read = Err(BadDatagram::Mac);
         for wire in &self.wires {
             read = wire.decode(bytes);
@@ -264,16 +292,22 @@ impl Agent {
         }
         let Datagram { from, to, body } = read?;
         if to != self.holder.me().node || self.turns_away(source, from.node, &body) {
-            return Ok(());
+            return Ok(Received::Other);
         }
         self.detector.stir();
+        let received = match body {
+            Body::Beat(_) => Received::Heartbeat(from.node),
+            Body::Answer(_) => Received::Answer(from.node),
+            _ => Received::Other,
+        };
         match body {
+            Body::Beat(_) if self.ignored.contains(&from) => {}
             Body::Beat(beat) => {
-                self.beats_received += 1;
+                self.beats_received += u64::from(source != Source::Bus);
                 if let Some(answer) = self.answer(now, from, &beat) {
                     let datagram =
                         Datagram { from: self.holder.me(), to: from.node, body: Body::Answer(answer) };
-                    self.outbox.push(&self.wires, To::Back(source), &datagram);
+                    self.outbox.push(&self.wires, To::Back(from.node, source), &datagram);
                 }
             }
             Body::Answer(answer) => {
@@ -292,12 +326,12 @@ impl Agent {
                 }
             }
         }
-        Ok(())
+        Ok(received)
     }
 
     /// Whether a datagram must be ignored because its sender may belong to an earlier generation of the cluster. A
     /// heartbeat is then answered with the current generation.
-    fn turns_away(&mut self, source: SocketAddr, from: NodeId, body: &Body) -> bool {
+    fn turns_away(&mut self, source: Source, from: NodeId, body: &Body) -> bool {
         let is_ignored = match body {
             Body::Recovered(_) => false,
             // This node has asked for it, possibly from a new voter that its topology does not list yet.
@@ -308,7 +342,7 @@ impl Agent {
             let body = Body::Recovered(self.topology.recoveries.generation);
             self.outbox.push(
                 &self.wires,
-                To::Back(source),
+                To::Back(from, source),
                 &Datagram { from: self.holder.me(), to: from, body },
             );
         }

@@ -16,8 +16,11 @@ use crate::{
 /// How much later each voter calls than the one ranked before it.
 pub const STAGGER: Duration = Duration::from_millis(25);
 
-/// How often a voter calls again.
+/// How soon a voter calls again at first. Later it pauses for a quarter of the time for which it has been calling.
 pub const CALL_AGAIN: Duration = Duration::from_millis(20);
+
+/// The longest pause between two calls.
+const CALL_AGAIN_MAX: Duration = Duration::from_millis(200);
 
 /// The state of a node's Raft, read from its metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +43,8 @@ pub struct RaftView {
 pub struct Elector {
     /// The term and leader that were found dead, and when the next call is due.
     calling: Option<(u64, NodeId, BootTime)>,
+    /// When that leader was found dead.
+    since: BootTime,
 }
 
 impl Elector {
@@ -61,13 +66,15 @@ impl Elector {
         let due = match self.calling {
             Some((term, node, due)) if (term, node) == (raft.term, leader.node) => due,
             _ => {
+                self.since = began;
                 let before_me = |node: &NodeId| *node < me && promiser.is_beating(*node);
                 let rank = raft.voters.nodes().filter(before_me).count() as u32;
                 began + STAGGER * rank
             }
         };
         let call = began >= due;
-        let next = if call { began + CALL_AGAIN } else { due };
+        let pause = (began.since(self.since) / 4).clamp(CALL_AGAIN, CALL_AGAIN_MAX);
+        let next = if call { began + pause } else { due };
         self.calling = Some((raft.term, leader.node, next));
         call
     }

@@ -38,7 +38,8 @@
 //!
 //! Everything here is a state machine without input and output. It is fed datagrams and the time, and returns
 //! datagrams, deadlines and verdicts; [`agent`] joins the parts for one node, and its header has the loop of the thread
-//! that drives it. [`wire`] is how the datagrams look, [`elector`] how a dead leader is replaced at once.
+//! that drives it. [`wire`] is how the datagrams look, [`routes`] which way they take, [`elector`] how a dead leader is
+//! replaced at once.
 //!
 //! Two readings of the clock matter and must not be mixed up. A datagram *arrives* at a time read **after** it was
 //! received: a promise may be too long, never too short. A turn *began* at a time read **before** the socket was first
@@ -56,6 +57,7 @@ pub mod detector;
 pub mod elector;
 pub mod holder;
 pub mod promiser;
+pub mod routes;
 #[cfg(test)]
 mod sim;
 pub mod voters;

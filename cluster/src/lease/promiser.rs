@@ -199,7 +199,8 @@ impl PromiseBook {
             return Some(Reply::Unknown);
         }
         let refused = self.refusals.get(&from.node).map(|refusal| refusal.incarnation);
-        if entry.is_over(from.incarnation) || refused >= Some(from.incarnation) {
+        let is_refused = entry.is_over(from.incarnation) || refused >= Some(from.incarnation);
+        if is_refused && !crate::host::mistake("promise_after_refusal") {
             return Some(Reply::Refused);
         }
         let lease = beat.lease.min(MAX_LEASE);

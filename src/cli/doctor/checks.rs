@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::{capacity, memory};
+use super::{capacity, degradation, memory};
 use crate::control::{
     report::Report,
     status::{NodeStatus, Status},
@@ -72,10 +72,11 @@ impl Patient {
 
 type Check = fn(&Cluster) -> Option<Finding>;
 
-/// All checks, the most urgent first.
+/// The checks for keys that are not served. Their findings come first, followed by degradations, which may be the cause.
+const OUTAGES: &[Check] = &[majority, unserved];
+
+/// All other checks, the most urgent first.
 const CHECKS: &[Check] = &[
-    majority,
-    unserved,
     silent,
     gone,
     memory::refused_writes,
@@ -104,7 +105,8 @@ const CHECKS: &[Check] = &[
 
 /// Everything that is wrong.
 pub(super) fn find(cluster: &Cluster) -> Vec<Finding> {
-    CHECKS.iter().filter_map(|check| check(cluster)).collect()
+    let run = |checks: &'static [Check]| checks.iter().filter_map(|check| check(cluster));
+    run(OUTAGES).chain(degradation::findings(cluster)).chain(run(CHECKS)).collect()
 }
 
 pub(super) fn finding(what: String, why: &'static str, mend: impl Into<String>) -> Option<Finding> {
@@ -443,6 +445,7 @@ pub(super) mod tests {
                 shards_short_of_copies: 0,
                 moves_left: 0,
                 mixed: false,
+                degraded: Vec::new(),
                 nodes,
             },
         }

@@ -2,6 +2,7 @@
 
 mod capacity;
 mod checks;
+mod degradation;
 mod memory;
 
 use std::process::ExitCode;

@@ -51,6 +51,8 @@ pub(super) struct Machine {
     pub(super) oscillator: Oscillator,
     /// Whether it has lost power, and so neither sends nor receives.
     pub(super) is_off: bool,
+    /// The machines to whose addresses its name resolves.
+    records: Vec<MachineId>,
 }
 
 /// Adds a machine.
@@ -58,7 +60,8 @@ pub fn add() -> MachineId {
     with(|world| {
         assert!(world.machines.len() < CLIENT, "too many machines");
         let oscillator = Oscillator::new(&mut world.random);
-        world.machines.push(Machine { condition: Condition::default(), oscillator, is_off: false });
+        let records = vec![world.machines.len()];
+        world.machines.push(Machine { condition: Condition::default(), oscillator, is_off: false, records });
         world.machines.len() - 1
     })
 }
@@ -66,6 +69,11 @@ pub fn add() -> MachineId {
 /// Changes how a machine behaves.
 pub fn change(machine: MachineId, change: impl FnOnce(&mut Condition)) {
     with(|world| change(&mut world.machines[machine].condition));
+}
+
+/// Makes the name of a machine resolve to the addresses of these machines, in this order.
+pub fn set_records(machine: MachineId, records: &[MachineId]) {
+    with(|world| world.machines[machine].records = records.to_vec());
 }
 
 /// The host name of a machine.
@@ -113,7 +121,8 @@ pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let machine = machine.filter(|_| !names.fail);
     let machine = machine.ok_or_else(|| io::Error::other("temporary failure in name resolution"))?;
     let ipv6 = names.ipv6_first.then(|| Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, machine as u16 + 1).into());
-    Ok(ipv6.into_iter().chain([address(machine)]).map(|address| SocketAddr::new(address, port)).collect())
+    let ipv4 = with(|world| world.machines[machine].records.clone()).into_iter().map(address);
+    Ok(ipv6.into_iter().chain(ipv4).map(|address| SocketAddr::new(address, port)).collect())
 }
 
 /// Whether an attempt to take a lock without waiting is to fail.

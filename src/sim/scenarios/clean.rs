@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::sim::{self, Cluster, Traffic};
+use crate::{
+    env,
+    sim::{self, Cluster, Traffic, Value},
+};
 
 /// Writes a key to each shard, fails a node, and checks that another node serves all of them again quickly.
 async fn fail_over(node: usize, fault: impl Fn(&Cluster)) {
@@ -53,4 +56,28 @@ fn all_nodes_stop_with_a_snapshot_and_load_it() {
         cluster.settle().await;
         assert_eq!(cluster.connect(1).await.call(&["GET", "key"]).await, "saved");
     });
+}
+
+/// An event loop runs a write, and hangs before it sends the reply.
+async fn hang_before_reply() {
+    let cluster = Cluster::of(3, &["--enable-debug-command", "yes"]).await;
+    let key = cluster.find_key("key", |key| cluster.primary_of(key) == Some(1));
+    let mut client = cluster.connect(1).await;
+    client.send_all(&[&["SET", &key, "written"], &["DEBUG", "HOLD", &key, "3", "IDLE"]]).await.unwrap();
+    let reply = client.receive().await;
+    assert_eq!(cluster.connect(2).await.call(&["GET", &key]).await, Value::Nil);
+    assert!(
+        !reply.is_ok_and(|reply| reply == "OK"),
+        "a write was acknowledged after its node had lost the shard"
+    );
+}
+
+#[test]
+fn a_node_that_loses_its_lease_during_a_turn_acknowledges_nothing_of_that_turn() {
+    sim::run(1, hang_before_reply);
+    let without_check = sim::try_run(0, async || {
+        env::sim::make_mistake("skip_second_lease_check");
+        hang_before_reply().await;
+    });
+    assert!(without_check.is_err(), "the mistake is not caught");
 }

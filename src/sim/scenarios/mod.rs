@@ -2,7 +2,11 @@
 
 mod backpressure;
 mod clean;
+mod cuts;
+mod disks;
+mod fencing;
+mod heartbeats;
 mod membership;
+mod names;
 mod stops;
 mod wait;
-mod fencing;

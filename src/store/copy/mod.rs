@@ -62,7 +62,16 @@ impl Copy {
     /// A copy that begins at the first slot of its shard.
     pub fn new(to: Member, first_slot: u16) -> Self {
         let at = Some(Position { slot: first_slot, db: 0, hash: 0 });
-Self { to, at, parts: Vec::new(), left_out: None, backlog: Vec::new(), overrun: false, steps: 0, was_full: false }
+        Self {
+            to,
+            at,
+            parts: Vec::new(),
+            left_out: None,
+            backlog: Vec::new(),
+            overrun: false,
+            steps: 0,
+            was_full: false,
+        }
     }
 
     /// Takes notice of a value that the walk visits. Returns whether it is a large one, which does not go to the copy now.

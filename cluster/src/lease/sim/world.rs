@@ -22,7 +22,7 @@ use crate::{
     ids::{ClusterId, Incarnation, Member, NodeId},
     lease::{
         BootTime,
-        agent::{Agent, To},
+        agent::{Agent, Source, To},
         clocks::Reading,
         elector::RaftView,
         voters::{Stamp, Voters},
@@ -548,7 +548,7 @@ impl World {
         let reading = machine.reading(now);
         let Some(agent) = &mut machine.process else { return };
         for (from, bytes) in machine.socket.drain(..) {
-            agent.receive(reading, address(from), &bytes).unwrap();
+            agent.receive(reading, Source::Udp(address(from)), &bytes).unwrap();
         }
     }
 
@@ -575,11 +575,7 @@ impl World {
         self.watch(node);
         for (to, bytes) in datagrams {
             let to = match to {
-                To::Node(to) => index(to),
-                To::Back(address) => match address {
-                    SocketAddr::V4(v4) => v4.ip().octets()[3],
-                    SocketAddr::V6(_) => unreachable!("the world has v4 only"),
-                },
+                To::Node(to) | To::Back(to, _) => index(to),
             };
             self.send(node, to, bytes);
         }

@@ -1,0 +1,67 @@
+//! Findings about the network, name look-ups, disks and flapping nodes, from the degradations in the status.
+
+use super::checks::{Cluster, Finding};
+use crate::control::degradation::Cause;
+
+/// Degradations of one cause that a finding lists.
+const LISTED: usize = 3;
+
+const OPEN_TCP: &str =
+    "nft list ruleset # on these machines: the bus port must be open for TCP in both directions";
+
+/// One finding for each cause.
+pub(super) fn findings(cluster: &Cluster) -> impl Iterator<Item = Finding> {
+    Cause::ALL.into_iter().filter_map(|cause| {
+        let alike = cluster.status.degraded.iter().filter(|degradation| degradation.cause == cause.name());
+        let texts: Vec<&str> = alike.map(|degradation| degradation.text.as_str()).collect();
+        let mut what = texts.chunks(LISTED).next()?.join("; ");
+        if texts.len() > LISTED {
+            what.push_str(&format!("; and {} more", texts.len() - LISTED));
+        }
+        let (why, mend) = advice(cause);
+        Some(Finding { what, why, mend: vec![mend.into()] })
+    })
+}
+
+fn advice(cause: Cause) -> (&'static str, &'static str) {
+    match cause {
+        Cause::Isolated => ("It can neither forward requests nor replicate its writes", OPEN_TCP),
+        Cause::TcpUnreachable => {
+            ("A node that a majority cannot reach is declared dead, even if its process runs", OPEN_TCP)
+        }
+        Cause::TcpRelayed => {
+            ("Requests and replication take an extra hop, and depend on a third node", OPEN_TCP)
+        }
+        Cause::UdpBlocked => (
+            "Over TCP, one lost packet can delay heartbeats for longer than a lease",
+            "nft list ruleset # on these machines: the bus port must be open for UDP, too",
+        ),
+        Cause::NameLookupFails => (
+            "The last known addresses are used, so a node that gets a new address cannot be reached",
+            "getent hosts HOST # on these machines; check the name servers in /etc/resolv.conf",
+        ),
+        Cause::SlowDisk => (
+            "Every change of the topology waits for the disks of a majority of the voters",
+            "iostat -x 1 # on that machine; move the data directory to a faster or less busy disk",
+        ),
+        Cause::Flapping => (
+            "Each failure interrupts the shards that the node serves, so the other nodes carry its load for now",
+            "ringfort cluster events # shows when it failed; look for pauses, swapping or packet loss at these times",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::checks::tests::{only, well};
+    use crate::control::degradation::Degradation;
+
+    #[test]
+    fn degradations_of_one_cause_are_one_finding() {
+        let mut cluster = well();
+        let slow =
+            |text: &str| Degradation { cause: "slow-disk".into(), node: String::new(), text: text.into() };
+        cluster.status.degraded = ["a", "b", "c", "d"].map(slow).into();
+        assert_eq!(only(&cluster), "a; b; c; and 1 more");
+    }
+}

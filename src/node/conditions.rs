@@ -1,0 +1,62 @@
+//! Faults that a node works around, and that an operator should know about.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+};
+
+use ringfort_cluster::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// A fault that a node observes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Condition {
+    /// UDP to or from this node is dropped, so heartbeats are exchanged with it over TCP.
+    UdpBlocked(NodeId),
+    /// The host name of this node does not resolve. Its last known addresses are used.
+    NameLookupFails(NodeId),
+    /// Writes to the data directory take long enough to delay elections and failover.
+    SlowDisk,
+    /// Direct TCP connections to this node fail, so another node relays them.
+    TcpRelayed(NodeId),
+    /// This node cannot be reached by TCP, directly or through a relay.
+    TcpUnreachable(NodeId),
+    /// TCP to a majority of the voters fails in at least one direction.
+    Isolated,
+    /// The observing node has failed repeatedly, and its quiet time is not over.
+    Flapping,
+}
+
+/// The conditions that currently hold on a node.
+#[derive(Debug, Default)]
+pub struct Conditions {
+    holding: Mutex<BTreeSet<Condition>>,
+    reported: Mutex<BTreeMap<NodeId, Vec<Condition>>>,
+}
+
+impl Conditions {
+    /// Records whether a condition holds.
+    pub fn set(&self, condition: Condition, holds: bool) {
+        let mut holding = self.holding.lock().unwrap_or_else(PoisonError::into_inner);
+        if holds {
+            holding.insert(condition);
+        } else {
+            holding.remove(&condition);
+        }
+    }
+
+    /// Records the conditions that other nodes have reported.
+    pub fn set_reported(&self, reported: BTreeMap<NodeId, Vec<Condition>>) {
+        *self.reported.lock().unwrap_or_else(PoisonError::into_inner) = reported;
+    }
+
+    /// The conditions that other nodes have reported, by the reporting node.
+    pub fn reported(&self) -> BTreeMap<NodeId, Vec<Condition>> {
+        self.reported.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The conditions that hold, sorted.
+    pub fn current(&self) -> Vec<Condition> {
+        self.holding.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+    }
+}

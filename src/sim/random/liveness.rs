@@ -1,0 +1,105 @@
+//! Checks that shards are served: during faults that leave a quorum, and after all faults.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ringfort_cluster::ShardId;
+use tokio::time::timeout;
+
+use super::{
+    Run,
+    connection::ask,
+    fail,
+    faults::{Fault, Kind},
+    operator,
+};
+use crate::{
+    sim::{now, sleep},
+    store::Role,
+};
+
+/// Milliseconds that the cluster gets to react to the last fault of an episode.
+const REACTS_WITHIN: u64 = 2_500;
+
+/// How long a write may take after that, with retries.
+const SERVED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a key may stay reserved in a healthy cluster. A request about a transaction may wait ten seconds for a primary.
+const RELEASED_WITHIN: Duration = Duration::from_secs(15);
+
+/// Checks that the nodes which no fault is aimed at serve each shard of which they have a copy in sync, if they are a
+/// quorum. All the faults must have begun, and must last until this returns.
+pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
+    // A slow link may delay writes by any time, and a stop of all nodes leaves no quorum.
+    if faults.iter().any(|fault| matches!(fault.kind, Kind::Bandwidth | Kind::StopAll)) {
+        return;
+    }
+    sleep(REACTS_WITHIN).await;
+    let is_victim = |node: usize| {
+        let fails = |fault: &Fault| fault.kind == Kind::Stop || Kind::HARD.contains(&fault.kind);
+        faults.iter().any(|fault| fault.victim == node && fails(fault))
+    };
+    let is_healthy = |node: &usize| !is_victim(*node) && run.cluster.state(*node).is_some();
+    let healthy: Vec<usize> = run.members().into_iter().filter(is_healthy).collect();
+    for node in &healthy {
+        let Some(voters) = operator::voters(run, *node).await else { return };
+        if 2 * voters.iter().filter(|voter| healthy.contains(voter)).count() <= voters.len() {
+            return;
+        }
+    }
+    let has_copy = |shard: &ShardId| {
+        healthy.iter().filter_map(|node| run.cluster.state(*node)).any(|node| {
+            run.cluster.topology().shard(*shard).is_in_sync(node.member())
+                && node.store.lock(*shard).core.role != Role::Absent
+        })
+    };
+    let shards: Vec<ShardId> = (0..run.setup.shards).map(ShardId).filter(has_copy).collect();
+    run.record(format_args!("nodes {healthy:?} must serve {} shards", shards.len()));
+    write_to(run, &healthy, &shards, "service with a quorum").await;
+}
+
+/// Checks that every node serves every shard, and that no key stays reserved. Clients must have stopped.
+pub(super) async fn check_after_healing(run: &Run) {
+    let shards: Vec<ShardId> = (0..run.setup.shards).map(ShardId).collect();
+    write_to(run, &run.members(), &shards, "service after healing").await;
+    let is_reserved = |shard: &&ShardId| {
+        let mut nodes = run.members().into_iter().filter_map(|node| run.cluster.state(node));
+        nodes.any(|node| node.store.lock(**shard).core.is_any_held())
+    };
+    let deadline = now() + RELEASED_WITHIN;
+    while let Some(shard) = shards.iter().find(is_reserved) {
+        if now() > deadline {
+            fail("reserved keys", format_args!("a transaction still holds keys of shard {shard}"));
+        }
+        sleep(100).await;
+    }
+}
+
+/// Writes to each of the shards through each of the nodes.
+async fn write_to(run: &Run, nodes: &[usize], shards: &[ShardId], check: &str) {
+    let write = async |node: usize, shard: ShardId| {
+        let mut keys = (0..).map(|number: u32| format!("probe:{number}"));
+        let key = keys.find(|key| run.shard_of(key) == shard).expect("every shard has keys");
+        let mut last = None;
+        let retries = async {
+            loop {
+                last = ask(run, node, &["SET", &key, "1"]).await;
+                if last.as_ref().is_some_and(|reply| *reply == "OK" || reply.is_error("OOM")) {
+                    break;
+                }
+                sleep(50).await;
+            }
+        };
+        if timeout(SERVED_WITHIN, retries).await.is_err() {
+            let (primary, replicas) = (run.cluster.primary_of(&key), run.cluster.replicas_of(&key));
+            fail(
+                check,
+                format_args!(
+                    "SET {key} (shard {shard}, primary {primary:?}, replicas {replicas:?}) through node {node} has not \
+                     succeeded for {SERVED_WITHIN:?}; last reply: {last:?}"
+                ),
+            );
+        }
+    };
+    join_all(nodes.iter().flat_map(|node| shards.iter().map(|shard| write(*node, *shard)))).await;
+}

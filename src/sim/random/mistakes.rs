@@ -1,0 +1,79 @@
+//! Proves that the checks bite: each test switches on one deliberate mistake in the product, and expects a run to fail.
+//!
+//! To find a mistake in the code, search for its name. The runs are drawn as usual, but with the workload and the faults
+//! that the mistake is about, so that few seeds are needed.
+
+use std::time::Duration;
+
+use super::{
+    faults::Kind::{self, *},
+    setup::{
+        Setup,
+        Severity::{self, *},
+    },
+    simulate,
+    workloads::Workload::{self, *},
+};
+
+/// A mistake must be caught within this many seeds.
+const SEEDS: u64 = 40;
+
+fn assert_caught(mistake: &'static str, workload: Workload, severity: Severity, faults: &[Kind]) {
+    let setup = |seed| Setup {
+        size: 3,
+        shards: 8,
+        replicas: if mistake == "promote_lagging_replica" { 2 } else { 1 },
+        backlog: "64mb",
+        saves: false,
+        policy: None,
+        delay: 4,
+        think_time: 20,
+        has_large_values: false,
+        duration: Duration::from_secs(2),
+        long_episodes: 1.0,
+        severity,
+        workloads: vec![workload],
+        faults: faults.to_vec(),
+        ..Setup::draw(seed)
+    };
+    let Some(failure) = (0..SEEDS).find_map(|seed| simulate(seed, setup(seed), Some(mistake)).err()) else {
+        panic!("none of {SEEDS} seeds has caught the mistake {mistake}");
+    };
+    println!("{mistake} is caught by {}", failure.summary());
+    if let Err(failure) = simulate(failure.seed, setup(failure.seed), None) {
+        panic!("the run also fails without the mistake {mistake}: {failure}");
+    }
+}
+
+/// Defines a test for each mistake, with its name.
+macro_rules! mistakes {
+    ($($name:ident: $workload:expr, $severity:expr, $faults:expr;)*) => {$(
+        #[test]
+        fn $name() {
+            assert_caught(stringify!($name), $workload, $severity, &$faults);
+        }
+    )*};
+}
+
+mistakes! {
+    serve_without_lease: Registers, Tolerable, [Isolate];
+    overlong_lease: Registers, Tolerable, [Isolate];
+    promise_after_refusal: Registers, Tolerable, [Isolate];
+    switch_without_seal: Logs, Gentle, [Drain, Join];
+    hide_copy_from_failover: Counters, Tolerable, [Kill];
+    never_report_copy: Counters, Tolerable, [Isolate];
+    continue_diverged_copy: Counters, Tolerable, [Isolate];
+    replica_skips_record: Logs, Gentle, [Jitter];
+    wait_without_replicas: Counters, Tolerable, [Isolate];
+    commit_without_all_votes: Bank, Gentle, [Jitter];
+    forget_prepared_transactions: Bank, Tolerable, [Kill];
+    prepare_reserved_keys: Bank, Gentle, [Jitter];
+    commit_stale_script: Bank, Gentle, [Jitter];
+    apply_without_record: Bank, Tolerable, [Kill];
+    keep_orphaned_reservations: Bank, Tolerable, [Kill];
+    promote_lagging_replica: Counters, Tolerable, [Kill, Delay, Bandwidth];
+    ignore_fence: Registers, Tolerable, [CutTcp, Delay];
+    resend_executed_writes: Logs, Gentle, [Reset];
+    drop_invalidation: Tracking, Gentle, [Jitter];
+    repeat_messages: Messages, Gentle, [Reset];
+}

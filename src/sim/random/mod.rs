@@ -1,0 +1,174 @@
+//! Randomised runs. A seed draws a cluster, workloads and faults, and the run is checked against `docs/guarantees.md`.
+//!
+//! A run is a series of *episodes*. In each, faults overlap and end, and the cluster must heal. Clients work throughout,
+//! and their histories are checked at the end.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | [`setup`] | draws the cluster, its settings, and the kinds of workloads and faults |
+//! | [`episodes`] | draws the faults of each episode, within the severity of the run |
+//! | [`faults`] | injects one fault |
+//! | [`operator`] | restarts and removes nodes, and waits until the cluster has healed |
+//! | [`observer`] | checks the state of all nodes, and records failovers |
+//! | [`liveness`] | checks that shards are served |
+//! | [`promises`] | decides which writes must have survived |
+//! | [`connection`], [`workloads`] | clients, their histories, and the checks of these |
+//! | [`seeds`], [`mistakes`] | the tests |
+
+mod connection;
+mod episodes;
+mod faults;
+mod liveness;
+mod mistakes;
+mod observer;
+mod operator;
+mod promises;
+mod seeds;
+mod setup;
+mod workloads;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    fmt,
+    rc::Rc,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use fastrand::Rng;
+use futures_util::future::join_all;
+use ringfort_cluster::{SLOTS, ShardId};
+
+use self::{faults::Conditions, promises::Promises, setup::Setup};
+use super::{Cluster, Report, now, sleep, spawn, try_run};
+use crate::{env, runtime::lock::lock};
+
+/// The state that all parts of a run share.
+struct Run {
+    setup: Setup,
+    cluster: Cluster,
+    /// Separate from the simulator's generator, so that a change of the product changes few of a seed's faults.
+    random: RefCell<Rng>,
+    /// The machines that belong to the cluster, whether their nodes run or not.
+    members: RefCell<Vec<usize>>,
+    /// The members whose process a fault has ended, and will start again.
+    down: RefCell<BTreeSet<usize>>,
+    conditions: Conditions,
+    promises: RefCell<Promises>,
+    /// Whether faults last beyond their time, because liveness is being checked.
+    holds_faults: Cell<bool>,
+    /// Whether clients slow down, to save processor time during a long recovery.
+    is_idle: Cell<bool>,
+    /// Whether the last episode has healed.
+    is_over: Cell<bool>,
+    last_stamp: Cell<Duration>,
+    journal: Journal,
+}
+
+/// The setup of a run and its faults, a line each. It outlives a panic of the run.
+type Journal = Arc<Mutex<Vec<String>>>;
+
+impl Run {
+    /// The virtual time, plus nanoseconds that order the events within one millisecond.
+    fn stamp(&self) -> Duration {
+        self.last_stamp.set(now().max(self.last_stamp.get() + Duration::from_nanos(1)));
+        self.last_stamp.get()
+    }
+
+    /// A new generator for one task.
+    fn fork(&self) -> Rng {
+        self.random.borrow_mut().fork()
+    }
+
+    fn members(&self) -> Vec<usize> {
+        self.members.borrow().clone()
+    }
+
+    /// The shard of a key. Unlike [`Cluster::shard_of`], this needs no running node.
+    fn shard_of(&self, key: &str) -> ShardId {
+        ShardId(ringfort_protocol::slot(key.as_bytes()) / (SLOTS / self.setup.shards))
+    }
+
+    /// Adds a line to the log and to the report of a failure.
+    fn record(&self, event: impl fmt::Display) {
+        tracing::info!("{event}");
+        lock(&self.journal).push(format!("{:8.3} {event}", now().as_secs_f64()));
+    }
+}
+
+/// Draws one of several values.
+fn one_of<T: Copy>(random: &mut Rng, values: &[T]) -> T {
+    values[random.usize(..values.len())]
+}
+
+/// Ends the run because a check has failed. The first line of `details` must say what is wrong.
+fn fail(check: &str, details: impl fmt::Display) -> ! {
+    panic!("{check}: at {:.3}, {details}", now().as_secs_f64())
+}
+
+/// A run that has failed a check, or in which a node has panicked.
+struct Failure {
+    seed: u64,
+    message: String,
+    journal: Vec<String>,
+}
+
+impl Failure {
+    fn summary(&self) -> String {
+        format!("seed {}: {}", self.seed, self.message.lines().next().unwrap_or_default())
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "seed {}: {}\nthe run:\n{}", self.seed, self.message, self.journal.join("\n"))
+    }
+}
+
+/// Simulates one run, optionally with a deliberate mistake in the product.
+fn simulate(seed: u64, setup: Setup, mistake: Option<&'static str>) -> Result<Report, Failure> {
+    let journal = Journal::new(Mutex::new(vec![format!("{setup:?}")]));
+    let shared = Arc::clone(&journal);
+    try_run(seed, async move || play(seed, setup, mistake, shared).await).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        Failure { seed, message: text.unwrap_or("a panic").into(), journal: lock(&journal).clone() }
+    })
+}
+
+async fn play(seed: u64, setup: Setup, mistake: Option<&'static str>, journal: Journal) {
+    tracing::info!("{setup:?}");
+    env::sim::tcp::set_buffers(setup.tcp_buffers);
+    let flags = setup.flags();
+    let cluster = Cluster::of(setup.size, &flags.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let run = Rc::new(Run {
+        members: RefCell::new(cluster.nodes().collect()),
+        setup,
+        cluster,
+        random: RefCell::new(Rng::with_seed(!seed)),
+        down: RefCell::default(),
+        conditions: Conditions::default(),
+        promises: RefCell::default(),
+        holds_faults: Cell::default(),
+        is_idle: Cell::default(),
+        is_over: Cell::default(),
+        last_stamp: Cell::default(),
+        journal,
+    });
+    run.conditions.apply(&run);
+    operator::heal(&run).await;
+    mistake.into_iter().for_each(env::sim::make_mistake);
+
+    let observer = spawn(observer::observe(Rc::clone(&run)));
+    let supervisor = spawn(operator::supervise(Rc::clone(&run)));
+    let start = |workload: &workloads::Workload| spawn(workload.run(Rc::clone(&run)));
+    let workloads: Vec<_> = run.setup.workloads.iter().map(start).collect();
+    sleep(700).await;
+    episodes::play(&run).await;
+    run.is_over.set(true);
+
+    join_all(workloads).await;
+    liveness::check_after_healing(&run).await;
+    observer::compare_all_copies(&run);
+    drop((observer, supervisor));
+}

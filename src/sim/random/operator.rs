@@ -1,0 +1,163 @@
+//! What an operator and a service manager do: they restart, add and remove nodes, and wait for the cluster to heal.
+
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+use ringfort_cluster::{NodeId, NodeState, Topology, Version};
+
+use super::{Run, connection::ask, fail};
+use crate::{
+    env::sim::process,
+    node::Node,
+    sim::{Cluster, now, sleep},
+    store::Role,
+};
+
+/// How long healing may take. A node that has failed repeatedly gets shards back only after a quiet time.
+const HEALS_WITHIN: Duration = Duration::from_secs(150);
+
+/// Clients slow down when healing takes longer than this.
+const BUSY_FOR: Duration = Duration::from_secs(2);
+
+/// Restarts the members that have exited by themselves, as they do when their disk is full.
+pub(super) async fn supervise(run: Rc<Run>) {
+    loop {
+        sleep(300).await;
+        for node in run.members() {
+            if run.cluster.is_running(node) || run.down.borrow().contains(&node) {
+                continue;
+            }
+            let event = format!("node {node} has exited by itself with status {:?}", process::status(node));
+            if run.promises.borrow().is_gentle() {
+                fail("unexpected exit", event);
+            }
+            run.record(event);
+            run.cluster.start(node);
+        }
+    }
+}
+
+/// The value of `--join` for a node.
+pub(super) fn addresses_without(run: &Run, node: usize) -> String {
+    let others = run.members().into_iter().filter(|other| *other != node);
+    others.map(Cluster::address).collect::<Vec<_>>().join(",")
+}
+
+/// Starts a node on a new machine.
+pub(super) fn join(run: &Run) {
+    let flags = run.setup.flags();
+    let node = run.cluster.add(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    run.cluster.add_flags(node, &["--join", &addresses_without(run, node)]);
+    run.record(format_args!("node {node} joins"));
+    run.members.borrow_mut().push(node);
+    run.cluster.start(node);
+}
+
+/// Drains a node of a healthy cluster, and removes it.
+pub(super) async fn retire(run: &Run, node: usize) {
+    run.record(format_args!("node {node} is drained and removed"));
+    run.members.borrow_mut().retain(|member| *member != node);
+    heal(run).await;
+    run.cluster.kill(node);
+}
+
+/// The voters of the Raft group that are members, as one node reports them.
+pub(super) async fn voters(run: &Run, seen_by: usize) -> Option<Vec<usize>> {
+    let status = ask(run, seen_by, &["RINGFORT", "STATUS"]).await?;
+    let status: serde_json::Value = serde_json::from_str(status.text()?).expect("the status is JSON");
+    let voters = status["nodes"].as_array()?.iter().filter(|node| node["votes"] == true);
+    let machine = |voter: &serde_json::Value| {
+        run.cluster.nodes().find(|node| voter["address"] == Cluster::address(*node).as_str())
+    };
+    voters.map(machine).collect()
+}
+
+/// Waits until the cluster consists of its members, and every shard has all its copies. No fault may be in force.
+pub(super) async fn heal(run: &Run) {
+    let (began, mut healthy_at) = (now(), None);
+    loop {
+        match health(run).await {
+            Ok(version) if healthy_at.replace(version) == Some(version) => break,
+            Ok(_) => {}
+            Err(defect) if now() > began + HEALS_WITHIN => {
+                fail("healing", format_args!("{HEALS_WITHIN:?} after the last fault, {defect}"));
+            }
+            Err(_) => healthy_at = None,
+        }
+        run.is_idle.set(now() > began + BUSY_FOR);
+        sleep(200).await;
+        correct_membership(run).await;
+    }
+    run.is_idle.set(false);
+    run.record("the cluster is healthy");
+}
+
+/// The state of each member, if all run.
+fn states(run: &Run) -> Result<Vec<Arc<Node>>, String> {
+    let state = |node| run.cluster.state(node).ok_or_else(|| format!("node {node} has not started"));
+    run.members().into_iter().map(state).collect()
+}
+
+/// Ends the drains of members, and removes the nodes that were wiped or retired.
+async fn correct_membership(run: &Run) {
+    let Ok(ids) = states(run).map(|states| states.iter().map(|node| node.id).collect::<Vec<NodeId>>()) else {
+        return;
+    };
+    for (id, node) in &run.cluster.topology().nodes {
+        let action = match (ids.contains(id), node.draining) {
+            (true, false) => continue,
+            (true, true) => "UNDRAIN",
+            (false, false) if node.state == NodeState::Alive => "DRAIN",
+            (false, _) => "REMOVE",
+        };
+        let via = run.members()[0];
+        ask(run, via, &["RINGFORT", action, &id.to_string()]).await;
+    }
+}
+
+/// The version of the topology if the cluster is healthy, and otherwise one of its defects.
+async fn health(run: &Run) -> Result<Version, String> {
+    let version = {
+        let (states, topology) = (states(run)?, run.cluster.topology());
+        check_nodes(run, &states, &topology)?;
+        check_shards(run, &states, &topology)?;
+        topology.version
+    };
+    let members = run.members();
+    match voters(run, members[0]).await {
+        Some(voters) if voters.len() >= 3 || members.len() < 3 => Ok(version),
+        voters => Err(format!("the voters are {voters:?}")),
+    }
+}
+
+fn check_nodes(run: &Run, states: &[Arc<Node>], topology: &Topology) -> Result<(), String> {
+    for (machine, node) in run.members().into_iter().zip(states) {
+        let defect = if !topology.is_alive(node.member()) {
+            "is not alive"
+        } else if node.topology.load().version != topology.version {
+            "has an old topology"
+        } else if !node.lease.holds(node.clock.boot()) {
+            "has no lease"
+        } else if topology.nodes[&node.id].draining {
+            "is still drained"
+        } else {
+            continue;
+        };
+        return Err(format!("node {machine} {defect}"));
+    }
+    if topology.nodes.len() > states.len() { Err("a node cannot be removed".into()) } else { Ok(()) }
+}
+
+fn check_shards(run: &Run, states: &[Arc<Node>], topology: &Topology) -> Result<(), String> {
+    let replicas = run.setup.replicas.min(states.len() - 1);
+    for (id, shard) in topology.shards() {
+        let has_role = |node: &&Arc<Node>| {
+            let role = if shard.primary == Some(node.member()) { Role::Primary } else { Role::Replica };
+            shard.is_in_sync(node.member()) && node.store.lock(id).core.role == role
+        };
+        let copies = states.iter().filter(has_role).count();
+        if shard.successor.is_some() || copies <= replicas.max(shard.replicas.len()) {
+            return Err(format!("shard {id} has {copies} copies in sync, or still moves: {shard:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Decides which acknowledged writes must survive the failures that a run has seen.
+//!
+//! Only a failover of its shard can undo a write. In a gentle episode, not even that may. In an episode with no more
+//! failures than replicas, it may undo only recent writes that `WAIT` has not confirmed for that many replicas.
+
+use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
+
+use ringfort_cluster::ShardId;
+
+use super::connection::Operation;
+
+/// While all nodes are healthy, a write reaches the replicas within this time.
+const REPLICATION_LAG: Duration = Duration::from_millis(300);
+
+/// The period in which an event has happened.
+pub(super) type Window = RangeInclusive<Duration>;
+
+/// Overlapping faults, and the time until the next ones begin.
+#[derive(Debug)]
+pub(super) struct Episode {
+    pub(super) began: Duration,
+    pub(super) is_gentle: bool,
+    /// The replicas that each shard has apart from the failures.
+    pub(super) replicas: usize,
+    pub(super) failures: usize,
+    /// The machines that `failures` accounts for.
+    pub(super) failed: BTreeSet<usize>,
+}
+
+impl Episode {
+    fn is_tolerable(&self) -> bool {
+        self.is_gentle || self.failures <= self.replicas
+    }
+
+    fn preserves(&self, write: &Operation) -> bool {
+        let is_confirmed = write.confirmed.is_some_and(|(_, replicas)| replicas >= self.failures);
+        self.is_tolerable() && (is_confirmed || write.answered + REPLICATION_LAG < self.began)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Promises {
+    episodes: Vec<Episode>,
+    /// Changes of a primary other than planned switches.
+    failovers: Vec<(ShardId, Window)>,
+    /// The ends of incarnations.
+    deaths: Vec<Window>,
+}
+
+/// Recording.
+impl Promises {
+    pub(super) fn begin(&mut self, episode: Episode) {
+        self.episodes.push(episode);
+    }
+
+    /// Whether no node may fail at the moment.
+    pub(super) fn is_gentle(&self) -> bool {
+        self.episodes.last().is_none_or(|episode| episode.is_gentle)
+    }
+
+    pub(super) fn note_failover(&mut self, shard: ShardId, window: Window) {
+        self.failovers.push((shard, window));
+    }
+
+    /// Notes the end of an incarnation. It is a further failure if no fault was aimed at its machine.
+    pub(super) fn note_death(&mut self, machine: Option<usize>, window: Window) {
+        if let Some(episode) = self.episodes.last_mut() {
+            episode.failures += usize::from(machine.is_some_and(|machine| episode.failed.insert(machine)));
+            self.deaths.push(window);
+        }
+    }
+
+    /// Notes that a stopping node has reported the loss of keys, by its exit status.
+    pub(super) fn note_failed_stop(&mut self) {
+        if let Some(episode) = self.episodes.last_mut() {
+            episode.is_gentle = false;
+            episode.failures += episode.replicas + 1;
+        }
+    }
+}
+
+/// Judging.
+impl Promises {
+    /// The episode of an event, unless that is gentle and so excuses nothing.
+    fn excusing(&self, window: &Window) -> Option<&Episode> {
+        self.episodes
+            .iter()
+            .rfind(|episode| episode.began <= *window.end())
+            .filter(|episode| !episode.is_gentle)
+    }
+
+    /// The failovers of a shard that may undo writes.
+    pub(super) fn failovers(&self, shard: ShardId) -> impl Iterator<Item = &Window> {
+        let of_shard = self.failovers.iter().filter(move |(of, _)| *of == shard);
+        of_shard.map(|(_, window)| window).filter(|window| self.excusing(window).is_some())
+    }
+
+    /// Whether an acknowledged write to this shard must never be undone.
+    pub(super) fn is_durable(&self, shard: ShardId, write: &Operation) -> bool {
+        // WAIT must not confirm a write that an earlier failover has undone.
+        let since = write.confirmed.map_or(write.sent, |(asked, _)| asked);
+        self.failovers(shard)
+            .filter(|window| *window.end() >= since)
+            .all(|window| self.excusing(window).is_some_and(|episode| episode.preserves(write)))
+    }
+
+    /// How many nodes died while an operation was pending.
+    pub(super) fn deaths_during(&self, operation: &Operation) -> usize {
+        let overlaps =
+            |death: &&Window| operation.sent <= *death.end() && operation.answered >= *death.start();
+        self.deaths.iter().filter(overlaps).filter_map(|death| self.excusing(death)).count()
+    }
+
+    /// Until when every transaction must be whole: a shard that loses all its copies loses its part.
+    pub(super) fn atomic_until(&self) -> Duration {
+        self.episodes
+            .iter()
+            .find(|episode| !episode.is_tolerable())
+            .map_or(Duration::MAX, |first| first.began)
+    }
+
+    /// The failovers of a shard, for the report of a failure.
+    pub(super) fn describe(&self, shard: ShardId) -> String {
+        let describe = |window: &Window| {
+            format!("{:.3}..{:.3}", window.start().as_secs_f64(), window.end().as_secs_f64())
+        };
+        format!(
+            "failovers of shard {shard}: [{}]",
+            self.failovers(shard).map(describe).collect::<Vec<_>>().join(", ")
+        )
+    }
+}

@@ -1,0 +1,102 @@
+//! What a seed draws before its run starts.
+//!
+//! Limits are small, so that rare paths run. Each run has only some kinds of workloads and faults (swarm testing): with
+//! all of them at once, one would often hide the effect of another.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::{faults::Kind, one_of, workloads::Workload};
+
+/// The `maxmemory` of the runs that have one, in bytes.
+pub(super) const MAXMEMORY: usize = 2 << 20;
+
+/// How much the faults of one episode may destroy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Severity {
+    /// No node fails, so nothing may be lost.
+    Gentle,
+    /// No more failures than a shard has replicas.
+    Tolerable,
+    /// Any faults that leave a quorum in the end.
+    Unlimited,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Setup {
+    pub(super) size: usize,
+    pub(super) shards: u16,
+    pub(super) threads: usize,
+    pub(super) replicas: usize,
+    pub(super) backlog: &'static str,
+    pub(super) saves: bool,
+    /// The eviction policy, if there is a memory limit. It never evicts the keys of workloads, which have no deadline.
+    pub(super) policy: Option<&'static str>,
+    pub(super) tcp_buffers: usize,
+    /// The delay of healthy links, in milliseconds.
+    pub(super) delay: u64,
+    /// The longest pause of a client between two requests, in milliseconds.
+    pub(super) think_time: u64,
+    pub(super) has_large_values: bool,
+    /// No episode begins after this time.
+    pub(super) duration: Duration,
+    /// The share of episodes whose faults last until liveness has been checked under them.
+    pub(super) long_episodes: f64,
+    pub(super) severity: Severity,
+    pub(super) workloads: Vec<Workload>,
+    pub(super) faults: Vec<Kind>,
+}
+
+impl Setup {
+    pub(super) fn draw(seed: u64) -> Self {
+        use Severity::{Gentle, Tolerable, Unlimited};
+        let random = &mut Rng::with_seed(seed);
+        let severity = one_of(random, &[Gentle, Tolerable, Tolerable, Unlimited]);
+        let mut faults = subset(random, Kind::GENTLE, 4);
+        if severity != Gentle {
+            faults.truncate(random.usize(..=3));
+            faults.extend(subset(random, Kind::HARD, 5));
+        }
+        let limits_memory = faults.contains(&Kind::FillMemory);
+        Self {
+            size: one_of(random, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5]),
+            shards: one_of(random, &[4, 8, 16, 32]),
+            threads: random.usize(1..=2),
+            replicas: one_of(random, &[0, 1, 1, 1, 1, 2, 2]),
+            backlog: one_of(random, &["32kb", "256kb", "64mb"]),
+            saves: random.u8(..4) == 0 || faults.contains(&Kind::StopAll),
+            policy: limits_memory.then_some(one_of(random, &["noeviction", "volatile-lru", "volatile-ttl"])),
+            tcp_buffers: one_of(random, &[16 << 10, 128 << 10, 1 << 20]),
+            delay: one_of(random, &[0, 0, 1, 4]),
+            think_time: one_of(random, &[20, 50, 120]),
+            has_large_values: random.u8(..3) == 0,
+            duration: Duration::from_secs(6),
+            long_episodes: 0.3,
+            severity,
+            workloads: subset(random, Workload::ALL, 3),
+            faults,
+        }
+    }
+
+    /// The flags of each node.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let Self { shards, threads, replicas, backlog, .. } = self;
+        let mut line = format!(
+            "--shards {shards} --threads {threads} --replicas {replicas} --repl-backlog-size {backlog}"
+        );
+        if let Some(policy) = self.policy {
+            line += &format!(" --maxmemory {MAXMEMORY} --maxmemory-policy {policy}");
+        }
+        let save = ["--save", "2 1"].into_iter().filter(|_| self.saves);
+        line.split(' ').chain(save).map(String::from).collect()
+    }
+}
+
+/// At least one of `all`, and at most `most`.
+fn subset<T: Copy>(random: &mut Rng, all: &[T], most: usize) -> Vec<T> {
+    let mut chosen = all.to_vec();
+    random.shuffle(&mut chosen);
+    chosen.truncate(random.usize(1..=most));
+    chosen
+}

@@ -1,0 +1,54 @@
+//! The workloads. Each runs its clients until the cluster has healed for the last time, and then checks their history.
+
+mod bank;
+mod counters;
+mod lists;
+mod messages;
+mod registers;
+mod tracking;
+
+use std::rc::Rc;
+
+use super::Run;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Workload {
+    Registers,
+    Counters,
+    /// Lists that only grow.
+    Logs,
+    /// Lists with blocking consumers.
+    Queues,
+    Bank,
+    Messages,
+    Tracking,
+}
+
+impl Workload {
+    pub(super) const ALL: &[Self] = &[
+        Self::Registers,
+        Self::Counters,
+        Self::Logs,
+        Self::Queues,
+        Self::Bank,
+        Self::Messages,
+        Self::Tracking,
+    ];
+
+    pub(super) async fn run(self, run: Rc<Run>) {
+        match self {
+            Self::Registers => registers::run(&run).await,
+            Self::Counters => counters::run(&run).await,
+            Self::Logs => lists::run(&run, "log", 0).await,
+            Self::Queues => lists::run(&run, "queue", 4).await,
+            Self::Bank => bank::run(&run).await,
+            Self::Messages => messages::run(&run).await,
+            Self::Tracking => tracking::run(&run).await,
+        }
+    }
+}
+
+/// Keys that are spread over the shards.
+fn keys(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{prefix}:{}", number * 37)).collect()
+}

@@ -1,0 +1,94 @@
+//! Disks are slow or full when a failover needs them.
+
+use std::time::Duration;
+
+use super::heartbeats::{keep_writing, members};
+use crate::{
+    env::sim::machine,
+    sim::{self, Cluster},
+};
+
+fn set_sync_time(nodes: &[usize], milliseconds: u64) {
+    for node in nodes {
+        machine::change(*node, |machine| machine.disk.sync_time = Duration::from_millis(milliseconds));
+    }
+}
+
+/// Kills the leader. Two syncs elect another, three record the death, and one the promotions. The entries
+/// of the death and of the promotions may each wait for the sync of an earlier entry.
+async fn fail_over(size: usize, slow: &[usize], sync_time: u64) -> Cluster {
+    let cluster = Cluster::of(size, &[]).await;
+    let mut survivors = members(&cluster);
+    survivors.retain(|member| cluster.machine_of(member.node) != Some(0));
+    set_sync_time(slow, sync_time);
+    cluster.power_off(0);
+    keep_writing(&cluster, 2, 0, 1_000 + 8 * sync_time).await;
+    assert_eq!(members(&cluster), survivors);
+    cluster
+}
+
+#[test]
+fn the_leader_dies_while_all_disks_are_slow() {
+    for (size, sync_time) in [(3, 150), (3, 1_000), (5, 200)] {
+        sim::run(2, async || drop(fail_over(size, &Vec::from_iter(0..size), sync_time).await));
+    }
+}
+
+#[test]
+fn the_leader_dies_while_some_disks_are_slow() {
+    for (size, slow) in [(3, &[1][..]), (3, &[2]), (5, &[1, 3])] {
+        sim::run(1, async || drop(fail_over(size, slow, 1_000).await));
+    }
+}
+
+#[test]
+fn a_slow_disk_and_its_recovery_are_logged() {
+    sim::run(1, async || {
+        let cluster = fail_over(3, &[1, 2], 200).await;
+        sim::until(2_000, "a warning", async || cluster.has_logged(1, "the disk is slow")).await;
+        set_sync_time(&[1, 2], 0);
+        sim::until(15_000, "a recovery", async || cluster.has_logged(1, "the disk is fast again")).await;
+    });
+}
+
+#[test]
+fn a_cluster_is_founded_and_joined_on_slow_disks() {
+    sim::run(1, async || {
+        let cluster = Cluster::empty();
+        let join = Cluster::address(0);
+        for flags in [&[][..], &["--join", &join], &["--join", &join]] {
+            let node = cluster.add(flags);
+            set_sync_time(&[node], 1_000);
+            cluster.start(node);
+            sim::until(60_000, "a new node is ready", async || cluster.is_ready(node).await).await;
+        }
+        keep_writing(&cluster, 2, 0, 10_000).await;
+    });
+}
+
+#[test]
+fn a_node_that_was_declared_dead_returns_while_all_disks_are_slow() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &[]).await;
+        set_sync_time(&[0, 1, 2], 500);
+        cluster.pause(1);
+        keep_writing(&cluster, 2, 0, 3_000).await;
+        cluster.resume(1);
+        // Removing the refusal from disk must not block the control thread, which would cost the leader its term.
+        keep_writing(&cluster, 2, 6_000, 1_500).await;
+        assert_eq!(members(&cluster).len(), 3);
+        assert_eq!(cluster.leader(2).await, Some(0));
+    });
+}
+
+#[test]
+fn the_leader_dies_while_all_disks_are_full() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &[]).await;
+        cluster.nodes().for_each(|node| machine::change(node, |machine| machine.disk.is_full = true));
+        cluster.kill(0);
+        keep_writing(&cluster, 2, 0, 400).await;
+        cluster.start(0);
+        cluster.settle().await;
+    });
+}
