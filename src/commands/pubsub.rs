@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use ringfort_cluster::Member;
 use ringfort_protocol::{
     Args,
     glob::{Case, matches},
@@ -206,6 +207,16 @@ pub(crate) static NEWS: Command = Command {
     arity: -(NEWS_WORDS as i8),
     flags: Flags::REPEATABLE,
     run: Run::Node(|node, args, out| {
+        // Nothing is remembered of a dead incarnation, so a request that it repeats would be delivered twice.
+        let topology = node.topology.load();
+        let has_ended = |sender: Member| {
+            let known = topology.nodes.get(&sender.node);
+            known.is_some_and(|known| known.info.incarnation >= sender.incarnation)
+                && !topology.is_alive(sender)
+        };
+        if crate::pubsub::sender(args).is_some_and(has_ended) {
+            return out.ok();
+        }
         let bound = node.config.load().output_limits.messages();
         match node.pubsub.hear(args, bound, node.clock.boot()) {
             Some(Heard::All) => out.ok(),

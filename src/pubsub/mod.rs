@@ -33,7 +33,7 @@ use smallvec::SmallVec;
 
 pub use self::{
     classes::Classes,
-    news::{Batch, Heard, NEWS_WORDS, Receipt},
+    news::{Batch, Heard, NEWS_WORDS, Receipt, sender},
     tracking::{Change, Figures},
 };
 use self::{

@@ -111,6 +111,8 @@ struct Peer {
     bytes: usize,
     /// The number of the first item.
     first: u64,
+    /// Items below this number were sent at least once.
+    sent: u64,
     /// A request to it is on its way.
     is_asked: bool,
     /// A topology has had it, and how many have lacked it since. One that has told something may be newer than the topology
@@ -128,7 +130,19 @@ struct Peer {
 impl Peer {
     fn new(incarnation: Incarnation, first: u64) -> Self {
         let (items, bytes, is_asked, has_lost, next, is_met, absent) = Default::default();
-        Self { incarnation, items, bytes, first, is_asked, is_met, absent, wants_all: true, has_lost, next }
+        Self {
+            incarnation,
+            items,
+            bytes,
+            first,
+            sent: first,
+            is_asked,
+            is_met,
+            absent,
+            wants_all: true,
+            has_lost,
+            next,
+        }
     }
 
     fn push(&mut self, item: Item) {
@@ -222,6 +236,12 @@ pub enum Heard {
     Again,
 }
 
+/// The sender of a request.
+pub fn sender(args: Args<'_>) -> Option<Member> {
+    let node = NodeId(args.get(1)?.try_into().ok()?);
+    Some(Member { node, incarnation: Incarnation(u64::from_le_bytes(args.get(2)?.try_into().ok()?)) })
+}
+
 impl PubSub {
     /// Bytes of the messages that wait for other nodes. The queues share their messages, so the longest one counts.
     pub fn unheard_bytes(&self) -> usize {
@@ -266,8 +286,11 @@ impl PubSub {
             }
         }
         if was_dead {
-            // What they had heard is forgotten with the old life.
-            tables.peers.all.values_mut().for_each(|peer| peer.wants_all = true);
+            // The peers have forgotten the old incarnation, and so could not recognise an item that is sent twice.
+            for peer in tables.peers.all.values_mut() {
+                peer.wants_all = true;
+                peer.discard((peer.sent - peer.first) as usize);
+            }
         }
         drop(tables);
         self.count_audiences();
@@ -305,8 +328,13 @@ impl PubSub {
         }
         peer.is_asked = true;
         if peer.wants_all {
-            // They are told as they are now.
-            peer.forget_listeners();
+            // Queued counts follow the full list, so they must not be older. Removing them would renumber the messages.
+            for item in &mut peer.items {
+                if let Item::Listeners { kind, name, count } = item {
+                    *count =
+                        audiences[*kind as usize].get(name).map_or(0, |audience| audience.here.len() as u32);
+                }
+            }
         }
         let mut bytes = 0;
         let fits = |item: &&Item| {
@@ -340,6 +368,7 @@ impl PubSub {
         }
         items.iter().for_each(|item| item.write(&mut args));
         let (items, tells_all, tells_loss) = (items.len(), peer.wants_all, peer.has_lost);
+        peer.sent = peer.sent.max(peer.first + items as u64);
         Some(Batch { args, to, first: peer.first, items, tells_all, tells_loss })
     }
 
@@ -355,10 +384,7 @@ impl PubSub {
             Some(Heard::All) => {
                 // The queue may be another one by now.
                 let count = if peer.first == batch.first { batch.items.min(peer.items.len()) } else { 0 };
-                for item in peer.items.drain(..count) {
-                    peer.bytes -= item.len();
-                    peer.first += 1;
-                }
+                peer.discard(count);
                 peer.wants_all &= !batch.tells_all;
                 peer.has_lost &= !batch.tells_loss;
             }
@@ -370,8 +396,7 @@ impl PubSub {
     /// Hears what another node tells. Its messages are delivered at this time, by `Clock::boot`. `None` if it makes no
     /// sense.
     pub fn hear(&self, args: Args<'_>, bound: Bound, now: u64) -> Option<Heard> {
-        let from = NodeId(args.get(1)?.try_into().ok()?);
-        let incarnation = Incarnation(u64::from_le_bytes(args.get(2)?.try_into().ok()?));
+        let Member { node: from, incarnation } = sender(args)?;
         let mut number = u64::from_le_bytes(args.get(3)?.try_into().ok()?);
         let what = args.get(4)?;
         let mut tables = lock(&self.tables);
@@ -423,12 +448,11 @@ impl PubSub {
 }
 
 impl Peer {
-    /// Takes out what tells who listens, as if it had been heard.
-    fn forget_listeners(&mut self) {
-        let before = self.items.len();
-        self.items.retain(|item| matches!(item, Item::Message { .. }));
-        self.first += (before - self.items.len()) as u64;
-        self.bytes = self.items.iter().map(Item::len).sum();
+    /// Removes the first `count` items.
+    fn discard(&mut self, count: usize) {
+        self.bytes -= self.items.drain(..count).map(|item| item.len()).sum::<usize>();
+        self.first += count as u64;
+        self.sent = self.sent.max(self.first);
     }
 }
 

@@ -10,7 +10,8 @@ use super::{Run, fail, one_of};
 use crate::sim::{Client, Value, sleep};
 
 /// Errors which promise that the command had no effect.
-const REFUSALS: &[&str] = &["CLUSTERDOWN", "TRYAGAIN", "OOM", "UNBLOCKED", "EXECABORT", "LOADING"];
+const REFUSALS: &[&str] =
+    &["CLUSTERDOWN", "TRYAGAIN", "OOM", "UNBLOCKED", "EXECABORT", "LOADING", "ERR Two nodes failed"];
 
 /// How long a request of the operator or of a check may take.
 const PATIENCE: Duration = Duration::from_secs(15);

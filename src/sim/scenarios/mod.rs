@@ -7,6 +7,7 @@ mod disks;
 mod fencing;
 mod heartbeats;
 mod membership;
+mod messages;
 mod names;
 mod stops;
 mod wait;

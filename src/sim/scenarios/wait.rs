@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    env::sim::links,
+    env::sim::{links, machine},
     sim::{self, Cluster, Traffic, Value},
 };
 
@@ -66,11 +66,11 @@ fn a_confirmed_write_survives_on_a_replica_that_is_not_in_sync() {
         let cluster = Cluster::of(4, &["--replicas", "2"]).await;
         let (key, primary, [has_it, lacks_it]) = key_beside_the_leader(&cluster);
         let mut client = cluster.connect(primary).await;
-        cluster.cut(primary, has_it, Traffic::Tcp);
+        machine::change(has_it, |machine| machine.busy_locks = 1.0);
         assert_eq!(client.call(&["SET", &key, "old"]).await, "OK");
         sim::until(3_000, "a replica falls behind", async || !is_in_sync(&cluster, &key, has_it)).await;
         // The primary can no longer change the in-sync set.
-        cluster.heal();
+        machine::change(has_it, |machine| machine.busy_locks = 0.0);
         cluster.cut(primary, 0, Traffic::Tcp);
         cluster.cut(primary, lacks_it, Traffic::Tcp);
         assert_eq!(client.call(&["SET", &key, "confirmed"]).await, "OK");

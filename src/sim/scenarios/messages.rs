@@ -1,0 +1,29 @@
+//! Published messages under faults.
+
+use crate::sim::{self, Cluster, Traffic, Value};
+
+#[test]
+fn a_node_that_was_declared_dead_does_not_repeat_a_message() {
+    sim::run(2, async || {
+        let cluster = Cluster::of(3, &[]).await;
+        let (mut publisher, mut subscriber) = (cluster.connect(1).await, cluster.connect(2).await);
+        subscriber.call(&["SUBSCRIBE", "news"]).await;
+        let mut next_message = async || match subscriber.receive().await.unwrap() {
+            Value::Array(mut parts) => parts.pop().unwrap(),
+            other => panic!("{other:?}"),
+        };
+        // The message arrives, and its acknowledgement does not.
+        for other in [0, 2] {
+            cluster.cut_one_way(other, 1, Traffic::All);
+        }
+        assert_eq!(publisher.call(&["PUBLISH", "news", "first"]).await, 1);
+        assert_eq!(next_message().await, "first");
+        let member = cluster.state(1).unwrap().member();
+        sim::until(2_000, "the publisher's node is dead", async || !cluster.topology().is_alive(member))
+            .await;
+        cluster.heal();
+        cluster.settle().await;
+        assert_eq!(publisher.call(&["PUBLISH", "news", "second"]).await, 1);
+        assert_eq!(next_message().await, "second");
+    });
+}
