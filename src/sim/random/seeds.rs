@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | none | a few seeds from 0 on |
 //! | `RINGFORT_SEED` | replays this seed, and prints its log |
+//! | `RINGFORT_TEST_SEEDS` | runs this many seeds |
 //! | `RINGFORT_TEST_SECONDS` | runs seeds for this long in real time |
 //! | `RINGFORT_TEST_FIRST_SEED` | starts with this seed |
 
@@ -21,8 +22,8 @@ use crate::{
 /// The number of tests that share the seeds, so that these run in parallel.
 const LANES: u64 = 2;
 
-/// The seeds of each lane if no time is given.
-const SEEDS: u64 = 4;
+/// The number of seeds if the environment gives neither a number nor a time.
+const SEEDS: u64 = 8;
 
 /// The failures of a lane that are shown in full.
 const SHOWN: usize = 20;
@@ -47,7 +48,8 @@ fn run_lane(lane: u64) {
     let deadline = number("RINGFORT_TEST_SECONDS").map(|seconds| clock.boot() + seconds * 1_000_000_000);
     let first = number("RINGFORT_TEST_FIRST_SEED").unwrap_or(0) + lane;
     let (mut count, mut failures, mut simulated) = (0, Vec::new(), Duration::ZERO);
-    while deadline.map_or(count < SEEDS, |deadline| clock.boot() < deadline) {
+    let seeds = number("RINGFORT_TEST_SEEDS").unwrap_or(SEEDS);
+    while deadline.map_or(count * LANES + lane < seeds, |deadline| clock.boot() < deadline) {
         match run_seed(first + count * LANES) {
             Ok(report) => simulated += report.simulated,
             Err(failure) => {
