@@ -275,8 +275,7 @@ impl Source {
         match said {
             Some((Kind::Have, theirs, offset)) if state == State::Asked => {
                 let continues = topology.shard(id).continues(theirs, offset);
-                let kept = (shard.core.log.start()..=shard.core.log.end()).contains(&offset);
-                if continues && kept {
+                if continues && shard.core.log.can_read_from(offset) {
                     self.follow(shard, offset);
                 } else {
                     drop(shard);

@@ -7,6 +7,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use ringfort_cluster::{Epoch, Offset};
 
+use super::{TRANSACTIONS, is_reserved};
 use crate::{
     commands::rebuild,
     dump::rdb::{Item, Key, Value},
@@ -44,6 +45,15 @@ struct Counts {
     unknown: u64,
 }
 
+/// What is taken from a section.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// The keys that have not expired, and the table of transactions.
+    Live,
+    /// The expired keys that a prepared transaction holds. Without them, its commands would create keys without a deadline.
+    Reserved,
+}
+
 /// Loads shards for as long as the node runs.
 pub fn run(node: &Node) {
     loop {
@@ -58,7 +68,11 @@ pub fn run(node: &Node) {
 /// Loads one shard, and gives it back to the store.
 pub(super) fn load(node: &Node, load: Load) {
     let shard = fill(node, load);
+    let (id, has_transactions) = (shard.core.id, shard.core.transactions.is_some());
     node.store.take_back(shard);
+    if has_transactions {
+        node.store.in_transactions.add(id);
+    }
     node.snapshots.loads.end();
 }
 
@@ -86,6 +100,7 @@ fn fill(node: &Node, load: Load) -> Shard {
         }
         Err(why) => {
             node.store.drop_later(shard.clear(None));
+            shard.core.transactions = None;
             tracing::error!(shard = %id, file = %from.file.display(), offset = from.section.offset, why,
                 "a shard could not be loaded from a snapshot; it starts empty");
         }
@@ -99,15 +114,42 @@ fn fill(node: &Node, load: Load) -> Shard {
 
 /// Reads a shard's section into it, for as long as `goes_on` says so. After an error the shard has some of the keys.
 fn read(node: &Node, shard: &mut Shard, from: &Saved, goes_on: impl Fn() -> bool) -> Result<Counts, String> {
+    let counts = read_pass(node, shard, from, Pass::Live, &goes_on)?;
+    let table = shard.core.transactions.as_deref_mut();
+    if counts.expired > 0 && table.is_some_and(|table| table.all_prepared().next().is_some()) {
+        read_pass(node, shard, from, Pass::Reserved, &goes_on)?;
+    }
+    node.snapshots.loads.loaded.fetch_add(counts.loaded, Ordering::Relaxed);
+    node.snapshots.loads.expired.fetch_add(counts.expired, Ordering::Relaxed);
+    Ok(counts)
+}
+
+fn read_pass(
+    node: &Node,
+    shard: &mut Shard,
+    from: &Saved,
+    pass: Pass,
+    goes_on: impl Fn() -> bool,
+) -> Result<Counts, String> {
     let mut reader = from.section.open(&from.file)?;
     let (mut counts, mut records, mut has_room) = (Counts::default(), Vec::new(), make_room(node));
     while goes_on() {
         let item = reader.next_item().map_err(|error| error.to_string())?;
         let is_over = item == Item::End;
-        if let Item::Key(key) = item {
-            put(node, shard, key, has_room, &mut counts, &mut records);
-        } else if let Item::Foreign { .. } = item {
-            counts.unknown += 1;
+        match item {
+            Item::Key(key) => {
+                let is_expired = key.deadline.is_some_and(|deadline| deadline <= node.clock.wall_ms());
+                match pass {
+                    Pass::Live if is_expired => counts.expired += 1,
+                    Pass::Reserved if !(is_expired && is_reserved(shard, &key.name)) => {}
+                    _ => put(shard, key, has_room, &mut counts, &mut records),
+                }
+            }
+            Item::Fact(name, table) if name == TRANSACTIONS.as_bytes() && pass == Pass::Live => {
+                records.extend(table);
+            }
+            Item::Foreign { .. } => counts.unknown += 1,
+            _ => {}
         }
         if records.len() >= BATCH || is_over {
             if !Applier::new(node).apply(node, shard, &records) {
@@ -121,18 +163,13 @@ fn read(node: &Node, shard: &mut Shard, from: &Saved, goes_on: impl Fn() -> bool
             break;
         }
     }
-    node.snapshots.loads.loaded.fetch_add(counts.loaded, Ordering::Relaxed);
-    node.snapshots.loads.expired.fetch_add(counts.expired, Ordering::Relaxed);
     Ok(counts)
 }
 
 /// Appends the records that give a key its value, if the key is to be there.
-fn put(node: &Node, shard: &Shard, key: Key, has_room: bool, counts: &mut Counts, records: &mut Vec<u8>) {
+fn put(shard: &Shard, key: Key, has_room: bool, counts: &mut Counts, records: &mut Vec<u8>) {
     let Key { db, name, deadline, value } = key;
     let Some(db) = u8::try_from(db).ok().filter(|db| *db < DATABASES) else { return counts.unknown += 1 };
-    if deadline.is_some_and(|deadline| deadline <= node.clock.wall_ms()) {
-        return counts.expired += 1;
-    }
     if !shard.slots().contains(&shard.key(&name).slot) {
         return counts.elsewhere += 1;
     }

@@ -32,7 +32,16 @@ use crate::{
         Node,
         snapshots::{Outcome, Save},
     },
+    store::Shard,
 };
+
+/// The auxiliary field of a section that has the shard's table of transactions, as log records.
+const TRANSACTIONS: &str = "ringfort-transactions";
+
+/// Whether a prepared transaction holds this key. Such a key does not expire.
+fn is_reserved(shard: &Shard, name: &[u8]) -> bool {
+    shard.core.transactions.as_ref().is_some_and(|table| table.holds(shard.key(name).hash))
+}
 
 /// What one node asks of another about snapshots.
 #[derive(Debug, Serialize, Deserialize)]

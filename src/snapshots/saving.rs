@@ -14,14 +14,15 @@ use std::{
 use ringfort_cluster::{ShardId, host};
 
 use super::{
-    Report,
+    Report, TRANSACTIONS,
     copying::{Copied, copy},
-    kept,
+    is_reserved, kept,
 };
 use crate::{
     commands::{
         connection::REDIS_VERSION,
         info::{Of, changes},
+        transactions::shard as transactions,
     },
     dump::{
         manifest::{self, SavedFile, Section},
@@ -234,7 +235,14 @@ fn write_shards(node: &Node, part: &Part, writer: &mut Writer<Steady>) -> io::Re
         let start = writer.mark()?;
         writer.begin_section()?;
         match copy(node, id, part.is_last, writer, goes_on)? {
-            Copied::Whole { rest, written, at: (epoch, offset), is_primary } => {
+            Copied::Whole { mut rest, written, at: (epoch, offset), is_primary } => {
+                // The last saves of all nodes have the final state of each shard, so open transactions can be decided
+                // after a restart. Other saves take each shard at a different time.
+                rest.core.transactions.take_if(|_| !part.is_last);
+                let table = rest.core.transactions.as_deref_mut().map(transactions::records);
+                if let Some(records) = table.filter(|records| !records.is_empty()) {
+                    writer.fact(TRANSACTIONS, &records)?;
+                }
                 let mut section = write_rest(&rest, written, node.clock.wall_ms(), writer)?;
                 let topology = node.topology.load();
                 // During an upgrade, messages drop positions. No section gets one then, so that all sections without a
@@ -290,7 +298,7 @@ fn write_rest(shard: &Shard, keys: u64, now: u64, writer: &mut Writer<impl Write
     let mut from = Some(Position { slot: shard.slots().start, db: 0, hash: 0 });
     while let Some(at) = from {
         from = shard.walk_for_copy(at, KEYS_AT_ONCE, |db, name, value, deadline| {
-            if written.is_ok() && deadline.is_none_or(|deadline| deadline > now) {
+            if written.is_ok() && deadline.is_none_or(|deadline| deadline > now || is_reserved(shard, name)) {
                 written = writer.key(db, name, deadline, value, now);
                 keys += 1;
             }

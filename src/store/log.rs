@@ -201,6 +201,20 @@ impl Log {
         }
     }
 
+    /// Whether this offset is the end of the log, or the start of a record that is kept. An offset from another node must
+    /// pass this check before the log is read there.
+    pub fn can_read_from(&self, offset: Offset) -> bool {
+        let mut chunks = self.older.iter().chain([&self.last]);
+        let Some(chunk) = chunks.rfind(|chunk| chunk.begin <= offset.0 && !chunk.bytes.is_empty()) else {
+            return offset == self.end();
+        };
+        let mut ends = batches(&chunk.bytes, 1).scan(chunk.begin, |end, record| {
+            *end += record.len() as u64;
+            Some(*end)
+        });
+        chunk.begin == offset.0 || ends.any(|end| end == offset.0)
+    }
+
     /// Whole groups of records from `from` on, about `most` bytes of them, in the pieces in which they lie in memory;
     /// `None` if they are not kept.
     pub fn pieces(&self, from: Offset, most: usize) -> Option<SmallVec<[&[u8]; 4]>> {
@@ -226,7 +240,7 @@ impl Log {
                 end += 4 + u32::from_le_bytes([*a, *b, *c, *d]) as usize;
             }
             if end > 0 {
-                pieces.push(&bytes[..end]);
+                pieces.push(bytes.get(..end)?);
             }
             if end < bytes.len() {
                 break;
@@ -406,6 +420,24 @@ mod tests {
         let found: Vec<_> = records(&bytes).collect();
         let set = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n";
         assert_eq!(found, [(3, &set[..]), (3, &b"*2\r\n$3\r\nDEL\r\n$0\r\n\r\n"[..])]);
+    }
+
+    #[test]
+    fn an_offset_inside_a_record_is_refused() {
+        let mut log = Log::default();
+        assert!(log.can_read_from(Offset(0)) && !log.can_read_from(Offset(1)));
+        log.keep(4_000);
+        let mut starts = Vec::new();
+        for len in 0..100 {
+            append(&mut log, &[b"SET", b"k", &vec![b'x'; len]]);
+            starts.push(log.end());
+        }
+        assert!(log.start() > Offset(0));
+        for offset in (0..log.end().0 + 10).map(Offset) {
+            assert_eq!(log.can_read_from(offset), offset >= log.start() && starts.contains(&offset));
+            // Reading there must not panic.
+            log.read(offset, usize::MAX);
+        }
     }
 
     #[test]

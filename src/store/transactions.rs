@@ -122,6 +122,12 @@ impl Transactions {
         self.applied.iter_mut()
     }
 
+    /// Whether a prepared transaction holds the keys with this hash.
+    #[inline]
+    pub fn holds(&self, hash: u32) -> bool {
+        self.all.is_some() || self.keys.contains_key(&hash)
+    }
+
     /// Whether there is room for one more.
     pub fn has_room(&self) -> bool {
         self.prepared.len() + self.applied.len() < TRANSACTIONS_LIMIT
@@ -198,8 +204,7 @@ impl Core {
     /// Whether an open transaction holds the keys with this hash, at the primary. Who needs one of them waits.
     #[inline]
     pub fn is_held(&self, hash: u32) -> bool {
-        let holds = |table: &Transactions| table.all.is_some() || table.keys.contains_key(&hash);
-        self.transactions.as_ref().is_some_and(|table| self.role == Role::Primary && holds(table))
+        self.transactions.as_ref().is_some_and(|table| self.role == Role::Primary && table.holds(hash))
     }
 
     /// Whether open transactions hold any keys, at the primary.

@@ -130,8 +130,8 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes a fact about the server. Servers pass over those that they do not know.
-    pub fn fact(&mut self, name: &str, value: &str) -> io::Result<()> {
-        self.put_fact(name.as_bytes(), value.as_bytes());
+    pub fn fact(&mut self, name: &str, value: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
+        self.put_fact(name.as_bytes(), value.as_ref());
         self.flush_if_full()
     }
 

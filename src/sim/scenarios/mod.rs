@@ -10,4 +10,5 @@ mod membership;
 mod messages;
 mod names;
 mod stops;
+mod transactions;
 mod wait;

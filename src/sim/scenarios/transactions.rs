@@ -1,0 +1,64 @@
+//! Transactions over several shards stay atomic across a stop of all nodes.
+
+use crate::sim::{self, Cluster, Value};
+
+/// Stops all nodes while clients transfer amounts between accounts, which start at 0 with this time to live. Starts the
+/// nodes again after `downtime`, and returns the balances. Times are in milliseconds.
+async fn restart_during_transfers(time_to_live: &str, downtime: u64) -> Vec<Value> {
+    let cluster = Cluster::of(3, &["--save", "3600 1"]).await;
+    let accounts = cluster.key_of_each_shard("account");
+    let mut client = cluster.connect(0).await;
+    for account in &accounts {
+        assert_eq!(client.call(&["SET", account, "0", "PX", time_to_live]).await, "OK");
+    }
+    let (payers, payees) = accounts.split_at(accounts.len() / 2);
+    let mut tasks = Vec::new();
+    for (index, (from, to)) in payers.iter().cloned().zip(payees.iter().cloned()).enumerate() {
+        let mut client = cluster.connect(index % 3).await;
+        tasks.push(sim::spawn(async move {
+            let amount = (1u64 << (index % 32)).to_string();
+            let transfer: [&[&str]; 4] =
+                [&["MULTI"], &["DECRBY", &from, &amount], &["INCRBY", &to, &amount], &["EXEC"]];
+            loop {
+                for command in transfer {
+                    if client.try_call(command).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }));
+    }
+    sim::sleep(50).await;
+    cluster.nodes().for_each(|node| cluster.terminate(node));
+    for node in cluster.nodes() {
+        assert_eq!(cluster.exited(node).await, 0);
+    }
+    for task in tasks {
+        task.await;
+    }
+    sim::sleep(downtime).await;
+    cluster.nodes().for_each(|node| cluster.start(node));
+    cluster.settle().await;
+    let (mut client, mut balances) = (cluster.connect(0).await, Vec::new());
+    for account in &accounts {
+        balances.push(client.call(&["GET", account]).await);
+    }
+    balances
+}
+
+#[test]
+fn a_stop_of_all_nodes_splits_no_transaction() {
+    sim::run(3, async || {
+        let balances = restart_during_transfers("3600000", 0).await;
+        let sum: i64 = balances.iter().map(|balance| balance.text().unwrap().parse::<i64>().unwrap()).sum();
+        assert_eq!(sum, 0, "{balances:?}");
+    });
+}
+
+#[test]
+fn a_transaction_that_is_completed_after_a_restart_revives_no_expired_key() {
+    sim::run(2, async || {
+        let balances = restart_during_transfers("5000", 6_000).await;
+        assert!(balances.iter().all(|balance| *balance == Value::Nil), "{balances:?}");
+    });
+}
