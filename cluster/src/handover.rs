@@ -72,9 +72,8 @@ pub fn plan(topology: &Topology, primary: Member, stalled: &BTreeSet<NodeId>, ro
         if targets().all(|node| stalled.contains(node)) {
             let transfer = |target| Transfer { shard: id, source: primary.node, target };
             let candidates = unfinished.iter().filter(|(node, _)| {
-                !shard.replicas.contains(node)
-                    && !(has_target && stalled.contains(node))
-                    && room.admits(&transfer(**node))
+                let is_excluded = shard.replicas.contains(node) || has_target && stalled.contains(node);
+                !is_excluded && room.admits(&transfer(**node))
             });
             let best = candidates
                 .min_by_key(|(node, count)| (stalled.contains(node), topology.nodes[node].draining, **count));

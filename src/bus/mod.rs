@@ -134,12 +134,22 @@ impl Bus {
         port: u16,
         purpose: Purpose,
     ) -> io::Result<(NodeId, Connection)> {
-        match self.routes.detour(&(host.to_owned(), port)) {
-            Some((detour, setups)) => {
-                let _permit = relay::permit(&setups).await?;
-                Ok((detour.target, self.connect_through(&detour, purpose).await?))
+        let to = (host.to_owned(), port);
+        loop {
+            let route = self.routes.detour(&to);
+            let attempt = async {
+                let Some((detour, setups)) = &route else {
+                    return self.connect_directly(host, port, purpose).await;
+                };
+                let _permit = relay::permit(setups).await?;
+                Ok((detour.target, self.connect_through(detour, purpose).await?))
+            };
+            tokio::select! {
+                biased;
+                // An attempt on a path that has failed would hang until the caller's timeout.
+                () = self.routes.replaced(&to, route.as_ref().map(|(detour, _)| detour)) => {}
+                connected = attempt => return connected,
             }
-            None => self.connect_directly(host, port, purpose).await,
         }
     }
 

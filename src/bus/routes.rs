@@ -134,6 +134,12 @@ impl Routes {
         self.table.borrow().get(to)?.detour.clone()
     }
 
+    /// Returns when new connections to an endpoint take another path than `detour`, where `None` is the direct one.
+    pub(super) async fn replaced(&self, to: &Endpoint, detour: Option<&Detour>) {
+        let differs = |route: &Route| route.detour.as_ref().map(|(current, _)| current) != detour;
+        self.wait_for(|| Some(to.clone()), differs).await;
+    }
+
     /// Returns when the path of a connection that was opened at this instant has been replaced because it failed.
     pub(super) async fn failed(&self, to: impl Fn() -> Option<Endpoint>, opened: Instant) {
         self.wait_for(to, |route| route.failed_at >= Some(opened)).await;

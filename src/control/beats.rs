@@ -11,7 +11,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -105,6 +105,7 @@ pub struct Beats {
     thread: SocketAddr,
     pulse: Pulse,
     received: AtomicU64,
+    lags: AtomicBool,
     skews: Mutex<BTreeMap<NodeId, i64>>,
     common_format: Mutex<Option<(Version, u8)>>,
     /// What each event loop shows of itself.
@@ -130,6 +131,7 @@ impl Beats {
             thread,
             pulse: Pulse::default(),
             received: AtomicU64::new(0),
+            lags: AtomicBool::new(false),
             skews: Mutex::default(),
             common_format: Mutex::default(),
             loops,
@@ -150,6 +152,11 @@ impl Beats {
     /// How many beats have arrived from other nodes by UDP.
     pub fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
+    }
+
+    /// Whether the answers to this node's beats keep arriving too late for a lease.
+    pub fn lags(&self) -> bool {
+        self.lags.load(Ordering::Relaxed)
     }
 
     /// By how many milliseconds the clocks of other nodes are ahead of this node's, as far as it hears their beats.
@@ -261,6 +268,7 @@ pub fn run(
             polls_until = boot + BUS_POLL_KEPT.as_nanos() as u64;
         }
         beats.received.store(agent.beats_received(), Ordering::Relaxed);
+        beats.lags.store(agent.lags(), Ordering::Relaxed);
         if emptied {
             agent.turn_end(began);
         }

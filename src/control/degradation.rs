@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ringfort_cluster::{Council, NodeId, Topology, events::Kind, flapping};
+use ringfort_cluster::{Council, Member, NodeId, Topology, events::Kind, flapping};
 use serde::{Deserialize, Serialize};
 
 use super::events;
@@ -18,6 +18,10 @@ const LASTING_ROUNDS: u32 = 5;
 /// Rounds for which a degradation must be absent to count as resolved. After as many rounds of presence, a follower assumes
 /// that a leader has added the event.
 const SETTLED_ROUNDS: u32 = 25;
+
+/// Rounds for which the leader postpones events during a failover. Each event is an entry of the log, and on a slow disk
+/// it would delay the entries of the failover by a sync.
+const POSTPONED_ROUNDS: u32 = 50;
 
 /// The kind of a condition, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,10 +150,21 @@ fn describe(topology: &Topology, conditions: BTreeMap<NodeId, Vec<Condition>>) -
     observers.into_iter().filter(|(_, observers)| !observers.is_empty()).filter_map(describe).collect()
 }
 
+/// Whether a shard has no primary, or one that this node cannot reach.
+fn is_failing_over(node: &Node, topology: &Topology) -> bool {
+    let conditions = node.conditions.current();
+    let serves = |primary: Member| {
+        topology.is_alive(primary) && !conditions.contains(&Condition::TcpUnreachable(primary.node))
+    };
+    !topology.shards.iter().all(|shard| shard.primary.is_some_and(serves))
+}
+
 /// Adds an event when a degradation begins or ends. Every node tracks them, so that a new leader repeats no event.
 #[derive(Default)]
 pub(super) struct Announcer {
     tracked: BTreeMap<(Cause, NodeId), Tracked>,
+    /// Consecutive rounds in which a failover was due or under way.
+    failover_rounds: u32,
 }
 
 #[derive(Default)]
@@ -166,6 +181,8 @@ impl Announcer {
         let is_flapping = flapping::held_back(topology, node.clock.wall_ms()).contains(&node.id);
         node.conditions.set(Condition::Flapping, is_flapping);
         let leads = council.is_leader() && !node.conditions.current().contains(&Condition::Isolated);
+        self.failover_rounds =
+            if is_failing_over(node, topology) { self.failover_rounds.saturating_add(1) } else { 0 };
         let (began, ended) = self.track(describe_all(node, topology), leads);
         for (kind, prefix, changed) in [(Kind::Degraded, "", began), (Kind::Resolved, "resolved: ", ended)] {
             // A fault of the name server concerns every node, and is still only one event.
@@ -185,19 +202,20 @@ impl Announcer {
     /// Returns the degradations whose beginning, and those whose end, this node must announce.
     fn track(&mut self, present: Described, leads: bool) -> (Described, Described) {
         let (mut began, mut ended) = (Described::new(), Described::new());
+        let postpones = leads && (1..=POSTPONED_ROUNDS).contains(&self.failover_rounds);
         self.tracked.values_mut().for_each(|tracked| tracked.absent_rounds += 1);
         for (key, text) in present {
             let tracked = self.tracked.entry(key).or_default();
             (tracked.present_rounds, tracked.absent_rounds) = (tracked.present_rounds.saturating_add(1), 0);
             let rounds = if leads { LASTING_ROUNDS } else { SETTLED_ROUNDS };
-            if !tracked.is_announced && tracked.present_rounds >= rounds {
+            if !postpones && !tracked.is_announced && tracked.present_rounds >= rounds {
                 tracked.is_announced = true;
                 began.extend(leads.then(|| (key, text.clone())));
             }
             tracked.text = text;
         }
         for (key, tracked) in
-            self.tracked.extract_if(.., |_, tracked| tracked.absent_rounds >= SETTLED_ROUNDS)
+            self.tracked.extract_if(.., |_, tracked| !postpones && tracked.absent_rounds >= SETTLED_ROUNDS)
         {
             ended.extend((leads && tracked.is_announced).then_some((key, tracked.text)));
         }

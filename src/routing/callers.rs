@@ -228,6 +228,9 @@ impl Router {
         if knows_more {
             stay = stay.by(request.version);
         }
+        if request.is_independent {
+            stay = stay.independent();
+        }
         if request.last_look {
             stay = stay.for_last_look(self.now.boot);
         }

@@ -72,7 +72,7 @@ pub struct PeerRequest<'a> {
     pub waited: bool,
     /// It is to be looked at soon or not at all; then there is nothing.
     pub last_look: bool,
-    /// It is a read whose client has no other request under way for its shards, so it may overtake waiting requests.
+    /// Its client has no other request under way for its shards, so it may overtake waiting requests.
     pub is_independent: bool,
     /// Which commands of its scripts are reported in front of the reply.
     pub trace: TraceLevel,

@@ -9,10 +9,7 @@ use ringfort_cluster::ShardId;
 use rustc_hash::FxBuildHasher;
 
 use super::{ConnKey, PeerIndex, Place, Request, Router, pending::Pending};
-use crate::{
-    commands::{Flags, Run},
-    store::Key,
-};
+use crate::{commands::Run, store::Key};
 
 /// What of each connection is under way for each shard.
 #[derive(Debug, Default)]
@@ -51,12 +48,12 @@ impl Order {
         self.0.contains_key(&(conn, shard))
     }
 
-    /// Whether a request is a read whose connection has nothing else under way for its shards. The owner sees only the
-    /// link, and would otherwise queue it behind the throttled writes of other clients.
-    pub(super) fn is_independent_read(&self, pending: &Pending) -> bool {
-        let command = pending.request.command;
-        command.flags.has(Flags::READONLY)
-            && matches!(command.run, Run::Data(_))
+    /// Whether a request is a command on data whose connection has nothing else under way for its shards. The owner sees
+    /// only the link, and would otherwise queue it behind requests of other clients that are throttled or wait for a
+    /// reserved key.
+    pub(super) fn is_independent(&self, pending: &Pending) -> bool {
+        matches!(pending.request.command.run, Run::Data(_))
+            && !pending.request.as_request().may_wait()
             && pending.conn().is_some_and(|conn| pending.shards.iter().all(|shard| !self.has(conn, *shard)))
     }
 

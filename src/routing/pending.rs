@@ -328,7 +328,7 @@ impl Router {
         let (stay, queue) = (pending.stay, &mut self.peers[usize::from(peer)]);
         assert!(queue.connected, "a request is put on a link that is down");
         let at = queue.end();
-        let is_independent = self.order.is_independent_read(pending);
+        let is_independent = self.order.is_independent(pending);
         if self.topology.is_mixed() {
             let words = released::request(request);
             let (args, resp) =

@@ -59,6 +59,8 @@ pub(super) struct Stay {
     version: Version,
     /// This is a read, and a node has failed while it ran it.
     has_failed: bool,
+    /// Another node has sent it, and its client has no earlier request under way for its shards.
+    is_independent: bool,
 }
 
 impl Stay {
@@ -80,6 +82,11 @@ impl Stay {
     /// Of a request that another node has sent by this version of the topology.
     pub(super) fn by(self, version: Version) -> Self {
         Self { version, ..self }
+    }
+
+    /// Of a request that need not wait for earlier requests of its link.
+    pub(super) fn independent(self) -> Self {
+        Self { is_independent: true, ..self }
     }
 
     /// The stay of a read after the node that ran it has failed. `None` if it was the second node: the read may be the
@@ -119,7 +126,15 @@ impl Router {
         self.next_order += 1;
         let now = if request.may_wait() { self.node.clock.boot() } else { self.now.boot };
         let (order, since, until) = (self.next_order, now as i64, now + HOLD_NS);
-        Stay { order, since, until, last_look: false, version: Version(0), has_failed: false }
+        Stay {
+            order,
+            since,
+            until,
+            last_look: false,
+            version: Version(0),
+            has_failed: false,
+            is_independent: false,
+        }
     }
 
     /// Lets a request wait until somebody can run it. One that has just come is refused if too many wait.
@@ -214,6 +229,7 @@ impl Router {
         let Some(pending) = self.pending.get_mut(id) else { return false };
         let Some(conn) = pending.conn() else { return false };
         let is_behind = pending.ending.is_none()
+            && !pending.stay.is_independent
             && pending.shards.iter().any(|shard| passed_over.contains(&(conn, *shard)));
         if is_behind {
             pending.stay.until = until;
@@ -238,10 +254,11 @@ impl Router {
         let keys = self.keys(view.command, view.args);
         let place = to.map_or_else(|| self.place(&view, &keys), Place::Peer);
         let needed = self.needed(&view, &keys);
-        let is_behind = conn.is_some_and(|conn| {
-            needed.iter().any(|shard| passed_over.contains(&(conn, *shard)))
-                || self.order.is_overtaken(conn, &needed, place)
-        });
+        let is_behind = !stay.is_independent
+            && conn.is_some_and(|conn| {
+                needed.iter().any(|shard| passed_over.contains(&(conn, *shard)))
+                    || self.order.is_overtaken(conn, &needed, place)
+            });
         match place {
             _ if matches!(asker, Asker::Peer { .. }) && self.was_for_another_slot(stay.version, &keys) => {
                 if self.version() >= self.slot_rule_since {
@@ -378,7 +395,15 @@ mod tests {
     #[test]
     fn who_has_waited_for_longer_than_this_machine_runs_is_before_others() {
         let (last_look, version, has_failed) = (false, Version(0), false);
-        let stay = Stay { order: 1, since: 5, until: 5 + HOLD_NS, last_look, version, has_failed };
+        let stay = Stay {
+            order: 1,
+            since: 5,
+            until: 5 + HOLD_NS,
+            last_look,
+            version,
+            has_failed,
+            is_independent: false,
+        };
         assert!(stay.aged(3_600).since() < stay.aged(60).since());
         assert_eq!(stay.aged(3_600).age(10), 3_605);
         assert_eq!(stay.aged(u64::MAX).aged(u64::MAX).since(), i64::MIN);

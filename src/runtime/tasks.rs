@@ -12,8 +12,7 @@ const STACK: usize = 8 << 20;
 pub fn local(name: &'static str, task: impl Future<Output = ()> + 'static) {
     tracing::trace!(name, "task");
     #[cfg(test)]
-    let task: std::pin::Pin<Box<dyn Future<Output = ()>>> =
-        if sim::is_running() { Box::pin(process::adopt(Box::pin(task))) } else { Box::pin(task) };
+    let task = process::adopt_if_simulated(Box::pin(task));
     tokio::task::spawn_local(task);
 }
 
@@ -37,12 +36,15 @@ pub fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     let result = async { receiver.await.map_err(|_| io::Error::other("the work has panicked")) };
     #[cfg(test)]
     if sim::is_running() {
-        process::spawn_thread("blocking", async move {
-            let output = work();
-            // The time for which the work has blocked passes here.
-            tokio::task::yield_now().await;
-            drop(sender.send(output));
-        });
+        process::spawn_thread(
+            "blocking",
+            Box::pin(async move {
+                let output = work();
+                // The time for which the work has blocked passes here.
+                tokio::task::yield_now().await;
+                drop(sender.send(output));
+            }),
+        );
         return result;
     }
     tokio::task::spawn_blocking(move || drop(sender.send(work())));
@@ -71,7 +73,7 @@ pub fn event_loop<F: Future<Output = io::Result<()>> + 'static>(
     #[cfg(test)]
     if sim::is_running() {
         let label = name.to_owned();
-        process::spawn_thread(name, async move { exit_on_error(&label, main().await) });
+        process::spawn_thread(name, Box::pin(async move { exit_on_error(&label, main().await) }));
         return Ok(());
     }
     thread(name, move || {

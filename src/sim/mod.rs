@@ -11,6 +11,8 @@ mod scenarios;
 
 use std::{panic, thread, time::Duration};
 
+use futures_util::future::LocalBoxFuture;
+
 pub(crate) use self::{
     client::{Client, Value},
     cluster::{Cluster, Traffic},
@@ -34,6 +36,14 @@ pub(crate) struct Report {
 
 /// Runs a scenario, on a thread of its own so that no thread-local state carries over. Returns the panic if it fails.
 pub(crate) fn try_run(seed: u64, scenario: impl AsyncFnOnce() + Send) -> thread::Result<Report> {
+    run_boxed(seed, Box::new(move || Box::pin(async move { scenario().await })))
+}
+
+/// Not generic, so that the runtime is compiled once for all scenarios.
+fn run_boxed<'a>(
+    seed: u64,
+    scenario: Box<dyn FnOnce() -> LocalBoxFuture<'a, ()> + Send + 'a>,
+) -> thread::Result<Report> {
     let simulation = move || {
         let _log = log::capture();
         env::sim::run(seed, async {

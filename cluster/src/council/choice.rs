@@ -4,13 +4,13 @@
 //! change of the council needs a majority of the old and of the new one. A free place goes to a node that is alive and
 //! has the log, in the zone that has the fewest voters. A voter that is gone keeps its place until another node can
 //! take it: a council of two would be no better than one of three with one gone, and a voter that comes back votes at
-//! once.
+//! once. For the same reason a draining voter keeps its place until another node can take it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ids::NodeId,
-    topology::{NodeState, Topology},
+    topology::{Node, NodeState, Topology},
 };
 
 /// The most voters that a council has.
@@ -37,16 +37,19 @@ pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> 
         (_, 0..5) => 3,
         _ => COUNCIL_LIMIT,
     };
-    // In order of preference: voters that stay, others that could, voters that are gone.
-    let rank = |id: &NodeId, alive: bool| match (standing.voters.contains(id), standing.gone.contains(id)) {
-        (true, false) => Some(0),
-        (false, false) if alive && (standing.has_log)(id) => Some(1),
-        (true, true) => Some(2),
-        _ => None,
+    // In order of preference: living voters, dead ones that may return, other nodes, voters that are gone or draining.
+    let rank = |id: &NodeId, node: &Node| {
+        let (votes, alive) = (standing.voters.contains(id), node.state == NodeState::Alive);
+        match (votes, standing.gone.contains(id)) {
+            _ if node.draining => (votes && size > 1).then_some(4),
+            (true, false) => Some(u8::from(!alive)),
+            (false, false) if alive && (standing.has_log)(id) => Some(2),
+            (true, true) => Some(3),
+            _ => None,
+        }
     };
-    let mut candidates: Vec<_> = lasting()
-        .filter_map(|(id, node)| Some((rank(id, node.state == NodeState::Alive)?, id, &node.info.zone)))
-        .collect();
+    let mut candidates: Vec<_> =
+        topology.nodes.iter().filter_map(|(id, node)| Some((rank(id, node)?, id, &node.info.zone))).collect();
     let mut chosen = BTreeSet::new();
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
     while chosen.len() < size {
@@ -68,7 +71,9 @@ pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> 
     {
         chosen.remove(&newcomer);
     }
-    if chosen.is_empty() { standing.voters.clone() } else { chosen }
+    // A change to a council without a living majority could be neither completed nor undone.
+    let alive = chosen.iter().filter(|id| topology.alive(id).is_some()).count();
+    if 2 * alive > chosen.len() { chosen } else { standing.voters.clone() }
 }
 
 #[cfg(test)]
@@ -145,6 +150,25 @@ mod tests {
         let behind =
             Standing { voters: &voters, leader: id(1), gone: &ids(&[3]), has_log: &|node| *node != id(4) };
         assert_eq!(choose(&four, &behind), voters);
+    }
+
+    #[test]
+    fn draining_keeps_the_quorum() {
+        let drain =
+            |topology: &mut Topology, node| topology.nodes.get_mut(&id(node)).unwrap().draining = true;
+        let mut four = topology(&[""; 4]);
+        drain(&mut four, 3);
+        let voters = ids(&[1, 2, 3]);
+        let behind =
+            Standing { voters: &voters, leader: id(1), gone: &ids(&[]), has_log: &|node| *node != id(4) };
+        assert_eq!(choose(&four, &behind), voters);
+
+        let mut five = topology(&[""; 5]);
+        [2, 3].into_iter().for_each(|node| kill(&mut five, node));
+        drain(&mut five, 5);
+        assert_eq!(chosen(&five, &[1, 2, 3, 4, 5], &[]), ids(&[1, 2, 4]));
+        drain(&mut five, 4);
+        assert_eq!(chosen(&five, &[1, 2, 3, 4, 5], &[]), ids(&[1, 2, 3, 4, 5]));
     }
 
     #[test]

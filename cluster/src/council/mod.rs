@@ -27,6 +27,7 @@ mod addresses;
 mod backoff;
 mod choice;
 mod contact;
+mod duplicates;
 mod fencing;
 mod file;
 mod latency;
@@ -180,6 +181,7 @@ pub struct Council {
     wall_ms: fn() -> u64,
     status: watch::Receiver<Status>,
     under_way: Semaphore,
+    writing: duplicates::Writing,
     watcher: JoinHandle<()>,
     heart: JoinHandle<()>,
 }
@@ -222,7 +224,9 @@ impl Council {
         let under_way = Semaphore::new(PROPOSALS_LIMIT);
         let wall_ms = settings.wall_ms;
         let started_as = directory.incarnation();
-        let council = Self { node, started_as, raft, log, links, wall_ms, status, under_way, watcher, heart };
+        let writing = duplicates::Writing::default();
+        let council =
+            Self { node, started_as, raft, log, links, wall_ms, status, under_way, writing, watcher, heart };
         if council.configuration().voters == [node] {
             // There is nobody to wait for.
             council.elect().await?;

@@ -50,7 +50,7 @@ pub enum ProposeError {
     /// It may be made, now or later, or not at all: the topology will tell.
     #[error("the outcome is not known: the leader was lost, or too slow, after it was asked")]
     OutcomeUnknown,
-    /// Not made: [`PROPOSALS_LIMIT`] others are under way.
+    /// Not made: [`PROPOSALS_LIMIT`] others are under way, or the same steps are.
     #[error("too many proposals are under way")]
     Busy,
     /// Not made: it has more than [`PROPOSAL_SIZE_LIMIT`] bytes.
@@ -136,6 +136,12 @@ impl Council {
         {
             return Err(NotHere::Failed(Refused::Unfit.into()));
         }
+        let _claim = match &change {
+            Change::Shards(steps) if self.is_leader() => {
+                Some(self.writing.claim(steps).ok_or(NotHere::Failed(ProposeError::Busy))?)
+            }
+            _ => None,
+        };
         loop {
             // The first node of a cluster decides for all that come.
             let is_first = matches!(change, Change::Found { .. });

@@ -252,6 +252,11 @@ impl Agent {
         self.holder.lease_until().since(now.held)
     }
 
+    /// See [`Holder::lags`].
+    pub fn lags(&self) -> bool {
+        self.holder.lags()
+    }
+
     /// By how many milliseconds the wall clocks of other nodes are ahead of this node's. Every node knows this of the
     /// council members; a member also knows it of all other nodes, less exactly.
     pub fn skews(&self) -> impl Iterator<Item = (NodeId, i64)> + '_ {

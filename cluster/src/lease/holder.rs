@@ -25,6 +25,11 @@ use crate::{
 /// length.
 pub const STARVED_LEASES: u32 = 4;
 
+/// After this many leases without a timely renewal, a node stops acknowledging late promises. The members then treat it
+/// like a node that hears no answers, and let their promises run out. Otherwise a node whose round trip is too long for a
+/// lease would keep its shards without serving them.
+const LATE_LEASES: u32 = 2;
+
 /// The lease of one incarnation.
 pub struct Holder {
     me: Member,
@@ -36,6 +41,10 @@ pub struct Holder {
     /// Until when a majority has promised.
     until: BootTime,
     started: BootTime,
+    /// When the lease was last long enough to reach the answers to the next beat.
+    renewed: BootTime,
+    /// Whether a late promise was left unacknowledged since then.
+    lags: bool,
     healthy: bool,
     over: bool,
 }
@@ -61,6 +70,8 @@ impl Holder {
             beat_at: now,
             until: BootTime::NEVER,
             started: now,
+            renewed: now,
+            lags: false,
             healthy: true,
             over: false,
         }
@@ -145,7 +156,14 @@ impl Holder {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        peer.heard = peer.heard.max(answer.counter);
+        let is_timely = |until: BootTime| until.since(now) >= BEAT.min(self.lease / 4);
+        let is_late =
+            matches!(answer.reply, Reply::Promise(lease) if !is_timely(answer.sent + less_drift(lease)));
+        if is_late && now.since(self.renewed) >= self.lease * LATE_LEASES {
+            self.lags = true;
+        } else {
+            peer.heard = peer.heard.max(answer.counter);
+        }
         match answer.reply {
             Reply::Promise(lease) => peer.until = peer.until.max(answer.sent + less_drift(lease)),
             Reply::Refused => peer.refused = true,
@@ -153,6 +171,14 @@ impl Holder {
         }
         let until = |node: NodeId| self.peers.get(&node).map_or(BootTime::NEVER, |peer| peer.until);
         self.until = self.until.max(self.voters.majority_until(until));
+        if is_timely(self.until) {
+            (self.renewed, self.lags) = (now, false);
+        }
+    }
+
+    /// Whether promises keep arriving too late for a lease without gaps.
+    pub fn lags(&self) -> bool {
+        self.lags
     }
 
     /// The node may serve while its clock shows less than this.

@@ -57,7 +57,7 @@ impl Cluster {
 
     pub(crate) fn drain(&mut self, node: NodeId, draining: bool) {
         // Without the check for an heir, as during an upgrade.
-        self.topology.nodes.get_mut(&node).unwrap().draining = draining;
+        self.topology.nodes.get_mut(&node).expect("the node is known").draining = draining;
     }
 
     pub(crate) fn announce(&mut self, node: NodeId, capacity: Capacity, default_limit: Option<MemoryLimit>) {

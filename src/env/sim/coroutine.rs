@@ -42,7 +42,7 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) {
         coroutine.resume();
         if coroutine.is_done() { Poll::Ready(()) } else { Poll::Pending }
     });
-    process::spawn_thread(name, main);
+    process::spawn_thread(name, Box::pin(main));
 }
 
 /// Suspends the current coroutine until a future is ready.

@@ -40,6 +40,9 @@ const LONGEST_STALL: Millis = 3_600_000;
 
 type ThreadId = u64;
 
+/// A task that stays on its thread.
+pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
+
 /// The thread of the scenario's own tasks.
 const SCENARIO: ThreadId = 0;
 
@@ -198,15 +201,20 @@ pub fn adopt<F: Future<Output = ()> + ?Sized>(task: Pin<Box<F>>) -> Gate<F> {
     Gate { id: with(World::new_id), thread: CURRENT.get(), task: Some(task) }
 }
 
+/// Like [`adopt`], but returns the task unchanged outside a simulation.
+pub fn adopt_if_simulated(task: LocalTask) -> LocalTask {
+    if super::is_running() { Box::pin(adopt(task)) } else { task }
+}
+
 /// Starts a thread in the current process. When `main` returns, the thread ends with all its tasks.
-pub fn spawn_thread(name: &str, main: impl Future<Output = ()> + 'static) {
+pub fn spawn_thread(name: &str, main: LocalTask) {
     let (current, machine) = CURRENT.get();
     if with(|world| world.processes.threads.contains_key(&current)) {
         spawn_on(machine, name, main);
     }
 }
 
-fn spawn_on(machine: MachineId, name: &str, main: impl Future<Output = ()> + 'static) {
+fn spawn_on(machine: MachineId, name: &str, main: LocalTask) {
     let id = with(World::new_id);
     with(|world| world.processes.threads.insert(id, Thread::new(machine, name)));
     let task = Box::pin(async move {
@@ -223,7 +231,7 @@ pub fn start(machine: MachineId, main: impl Future<Output = i32> + 'static) {
         world.machines[machine].is_off = false;
         world.processes.of_machine.insert(machine, Process::default());
     });
-    spawn_on(machine, "control", async move { end(machine, main.await) });
+    spawn_on(machine, "control", Box::pin(async move { end(machine, main.await) }));
 }
 
 /// Whether a process runs on the machine. A paused one counts.

@@ -292,18 +292,17 @@ impl Fault {
             cluster.pause(victim);
         }
         let flap = async {
-            while self.kind == Kind::Flap {
+            loop {
                 sleep(random.u64(150..400)).await;
                 cluster.resume(victim);
                 sleep(random.u64(50..600)).await;
                 cluster.pause(victim);
             }
-            std::future::pending().await
         };
         tokio::select! {
             biased;
             () = self.last(run) => cluster.resume(victim),
-            () = flap => {}
+            () = flap, if self.kind == Kind::Flap => {}
         }
     }
 

@@ -6,6 +6,7 @@ mod cuts;
 mod disks;
 mod fencing;
 mod heartbeats;
+mod liveness;
 mod membership;
 mod messages;
 mod names;
