@@ -117,11 +117,12 @@ impl Bus {
         self.resolver.run().await;
     }
 
-    /// Connects to a node and proves that both belong together.
-    pub async fn connect(&self, to: &Address, purpose: Purpose) -> io::Result<Connection> {
-        let (node, connection) = self.connect_to(&to.host, to.bus_port, purpose).await?;
-        if self.resolver.is_misdirected(&to.host, to.bus_port, node) {
-            let text = format!("node {node} answers at the last known address of {}", to.host);
+    /// Connects to a node at its address, and proves that both belong together. Fails if another node answers there: one
+    /// that has replaced it, or one that an outdated name leads to.
+    pub async fn connect(&self, node: NodeId, at: &Address, purpose: Purpose) -> io::Result<Connection> {
+        let (reached, connection) = self.connect_to(&at.host, at.bus_port, purpose).await?;
+        if reached != node {
+            let text = format!("node {reached} answers at the address of node {node}");
             return Err(io::Error::new(io::ErrorKind::NotConnected, text));
         }
         Ok(connection)

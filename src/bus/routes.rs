@@ -89,9 +89,10 @@ impl Routes {
         });
     }
 
-    /// Removes the route to an endpoint that no node has any more.
-    pub fn remove(&self, to: &Endpoint) {
-        self.table.send_if_modified(|table| table.remove(to).is_some());
+    /// Removes the route to the endpoint that a node has had, unless it is the detour to another node that has it now.
+    pub fn remove(&self, to: &Endpoint, node: NodeId) {
+        let is_own = |route: &Route| route.detour.as_ref().is_none_or(|(detour, _)| detour.target == node);
+        self.table.send_if_modified(|table| table.get(to).is_some_and(is_own) && table.remove(to).is_some());
     }
 
     /// Returns and clears the endpoints that should be probed.

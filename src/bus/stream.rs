@@ -169,11 +169,13 @@ impl Stream {
             let is_silent = self.is_open.get() && heard == Some(self.heard.get());
             heard = Some(self.heard.get());
             let Some(address) = is_silent.then(&address).flatten() else { continue };
-            let answer = tokio::time::timeout(ANSWER_LIMIT, bus.connect(&address, Purpose::Council)).await;
+            let (host, port) = (&address.host, address.bus_port);
+            let answer =
+                tokio::time::timeout(ANSWER_LIMIT, bus.connect_to(host, port, Purpose::Council)).await;
             if heard != Some(self.heard.get()) {
                 continue;
             }
-            if !matches!(answer, Ok(Ok(_))) {
+            if !matches!(answer, Ok(Ok((node, _))) if !bus.resolver.is_misdirected(host, port, node)) {
                 tracing::debug!(
                     host = %address.host,
                     "a node cannot be reached; a connection to it is closed"
@@ -228,7 +230,9 @@ mod tests {
         runtime.unwrap().block_on(async {
             let (address, greeted, serve) = busy_node().await;
             let bus = Bus::new(NodeId([1; 20]), "");
-            let stream = Stream::new(bus.connect(&address, Purpose::Requests).await.unwrap());
+            let stream = Stream::new(
+                bus.connect_to(&address.host, address.bus_port, Purpose::Requests).await.unwrap().1,
+            );
             assert!(!net::has_unsent(&stream.socket));
             while stream.try_write(&[0; 1 << 16]).is_ok() {}
             assert!(net::has_unsent(&stream.socket));
@@ -252,7 +256,9 @@ mod tests {
         runtime.unwrap().block_on(async {
             let (address, greeted, _serve) = busy_node().await;
             let bus = Bus::new(NodeId([1; 20]), "");
-            let stream = Stream::new(bus.connect(&address, Purpose::Requests).await.unwrap());
+            let stream = Stream::new(
+                bus.connect_to(&address.host, address.bus_port, Purpose::Requests).await.unwrap().1,
+            );
             stream.try_write(b"a request").unwrap();
             tokio::select! {
                 () = stream.lost(&bus, || Some(address.clone())) => panic!("it is alive"),

@@ -86,10 +86,11 @@ pub(super) async fn keep(of: Rc<EventLoop>, link: Rc<Link>, peer: PeerIndex) {
             changed.await;
             continue;
         };
-        let attempt = of.bus.connect(&address, Purpose::Requests);
+        let node = of.node_of(peer);
+        let attempt = of.bus.connect(node, &address, Purpose::Requests);
         if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_LIMIT, attempt).await
             // Another node may have taken this one's place meanwhile.
-            && of.address_of(peer) == Some(address)
+            && (of.node_of(peer), of.address_of(peer)) == (node, Some(address))
         {
             use_stream(&of, &link, peer, stream).await;
         }
@@ -105,7 +106,7 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
         router.turn();
         router.link_up(peer);
     });
-    let node = of.router.borrow().peers[usize::from(peer)].node;
+    let node = of.node_of(peer);
     if let Some((at, true)) = link.logged.get() {
         link.logged.set(Some((at, false)));
         tracing::info!(%node, "the link to a node is up again");

@@ -59,7 +59,9 @@ pub(super) async fn failure(of: &EventLoop, peer: PeerIndex, stream: &Stream) ->
 async fn probe(of: &EventLoop, peer: PeerIndex) -> io::Result<bool> {
     let request = of.router.borrow().probe(peer);
     let (Some(request), Some(address)) = (request, of.address_of(peer)) else { return Ok(false) };
-    let stream = Stream::new(timeout(PROBE_TIME, of.bus.connect(&address, Purpose::Requests)).await??);
+    let stream = Stream::new(
+        timeout(PROBE_TIME, of.bus.connect(of.node_of(peer), &address, Purpose::Requests)).await??,
+    );
     // The second connection may have reached a busy loop, too.
     Ok(matches!(timeout(PROBE_TIME, ask(&stream, &request)).await, Ok(Ok(true))))
 }

@@ -627,6 +627,10 @@ impl EventLoop {
         });
     }
 
+    fn node_of(&self, peer: u16) -> ringfort_cluster::NodeId {
+        self.router.borrow().peers[usize::from(peer)].node
+    }
+
     fn address_of(&self, peer: u16) -> Option<ringfort_cluster::Address> {
         let router = self.router.borrow();
         let queue = &router.peers[usize::from(peer)];

@@ -46,7 +46,7 @@ impl Outlet {
                 .then(|| topology.nodes.get(&to.node).map(|node| node.info.address.clone()))?
         };
         while let Some(at) = address() {
-            let attempt = self.bus.connect(&at, Purpose::Outlet);
+            let attempt = self.bus.connect(to.node, &at, Purpose::Outlet);
             if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_LIMIT, attempt).await {
                 let (stream, link) = (Stream::new(stream), self.new_link());
                 let ended = tokio::select! {

@@ -237,7 +237,7 @@ impl Driver {
             let address =
                 self.node.topology.load().nodes.get(&link.to.node).map(|node| node.info.address.clone());
             if let Some(address) = address {
-                let attempt = self.bus.connect(&address, Purpose::Replication);
+                let attempt = self.bus.connect(link.to.node, &address, Purpose::Replication);
                 if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_LIMIT, attempt).await {
                     let stream = Stream::new(stream);
                     let source = Source::new(Arc::clone(&self.node), link.to, std::mem::take(&mut stale));

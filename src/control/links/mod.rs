@@ -162,21 +162,32 @@ impl Monitor {
         node.conditions.set_reported(reporting.map(|(id, peer)| (*id, peer.reported.clone())).collect());
     }
 
-    /// Keeps one [`Peer`] for each other node of the topology.
+    /// Keeps one [`Peer`] for each other node of the topology, except for dead ones whose address a living node has taken:
+    /// routes are kept by address, so a detour to the dead node would hide the living one.
     fn follow(&mut self, topology: &Topology) {
         let Control { node, calls, .. } = &*self.control;
+        let is_replaced = |id: &NodeId, address: &Address| {
+            let mut living = topology.nodes.values().filter(|other| topology.is_alive(other.info.member()));
+            topology.alive(id).is_none()
+                && living.any(|other| endpoint(&other.info.address) == endpoint(address))
+        };
         let mut gone = Vec::new();
         self.peers.retain(|id, peer| {
-            let stays = topology.nodes.get(id).is_some_and(|known| known.info.address == peer.address);
+            let stays = topology.nodes.get(id).is_some_and(|known| known.info.address == peer.address)
+                && !is_replaced(id, &peer.address);
             if !stays {
                 gone.push(*id);
-                calls.bus().routes.remove(&endpoint(&peer.address));
+                calls.bus().routes.remove(&endpoint(&peer.address), *id);
                 node.conditions.set(Condition::TcpUnreachable(*id), false);
                 node.conditions.set(Condition::TcpRelayed(*id), false);
             }
             stays
         });
-        for (id, known) in topology.nodes.iter().filter(|(id, _)| **id != node.id) {
+        for (id, known) in topology
+            .nodes
+            .iter()
+            .filter(|(id, known)| **id != node.id && !is_replaced(id, &known.info.address))
+        {
             let member = known.info.member();
             let peer = self.peers.entry(*id).or_insert_with(|| Peer {
                 member,
