@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # How many random commands `make oracle` compares in each version of RESP, in a quarter of an hour; `make test` compares
@@ -44,10 +44,12 @@ check: ## Checks format and lints of the Rust sources and runs unit tests: some 
 test: setup ## Runs every test
 	@scripts/test
 
-lint: setup ## Checks format and lints of Rust and Python sources, types of the latter, and licences; changes nothing
+lint-rust:
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --locked --quiet -- -D warnings
+	MAKEFLAGS= $(CARGO) clippy --workspace --all-targets --locked --quiet -- -D warnings
 	rustfmt --edition 2024 --check benches/peers/paced.rs
+
+lint: setup lint-rust ## Checks format and lints of Rust and Python sources, types of the latter, and licences; changes nothing
 	@# Not the advisories, since they lie where not every machine can reach them: `make deny` looks at those, too.
 	$(if $(DENY),$(DENY) --locked --log-level error check --hide-inclusion-graph bans licenses sources)
 	.venv/bin/ruff check . $(PROGRAMS)

@@ -212,12 +212,11 @@ fn replication_is_seen_and_a_node_that_loses_the_others_is_not_ready() {
     // The node learns step by step for how long its lease still holds, so it may be ready for another moment.
     let mut refusals = 0;
     wait_until("the node is not ready any more", || {
-        refusals = if get(doors[0], "/readyz").status == 503 { refusals + 1 } else { 0 };
+        let readiness = get(doors[0], "/readyz");
+        refusals = if readiness.status == 503 && readiness.body.contains("lease") { refusals + 1 } else { 0 };
         Ok(refusals == 20)
     })
     .expect("it notices");
-    let readiness = get(doors[0], "/readyz");
-    assert!(readiness.body.contains("lease"), "{}", readiness.body);
     assert_eq!(get(doors[0], "/healthz").status, 200);
     assert_eq!(scrape(doors[0]).get("ringfort_lease_remaining_seconds", &[]), Some(0.0));
 }

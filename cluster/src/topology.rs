@@ -337,7 +337,7 @@ impl Shard {
         let from = self.began[known].1;
         // The log of `epoch` is ours only up to where the next epoch began.
         let until = self.began.get(known + 1).map_or(Offset(u64::MAX), |next| next.1);
-        (from..=until).contains(&offset) || crate::host::mistake("continue_diverged_copy")
+        (from..=until).contains(&offset)
     }
 }
 

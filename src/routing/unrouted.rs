@@ -142,10 +142,11 @@ impl Router {
         let Some(pending) = self.pending.get_mut(id) else { return };
         if !std::mem::replace(&mut pending.was_unrouted, true) {
             let (asker, may_wait) = (pending.asker, pending.request.as_request().may_wait());
-            let (bytes, has_come) = (pending.bytes, matches!(pending.state, State::Moving));
+            let has_come = matches!(pending.state, State::Moving);
             let may_write = pending.request.command.may_write();
+            // The request's own size does not count: a large one often waits for a permit, whose renewal is behind it.
             let is_full = self.pending.unrouted.len() >= UNROUTED_LIMIT
-                || self.pending.unrouted_bytes + bytes > UNROUTED_BYTES_LIMIT;
+                || self.pending.unrouted_bytes >= UNROUTED_BYTES_LIMIT;
             let is_throttled = self.is_under_backpressure(id);
             if has_come && is_full && !is_throttled {
                 let text = "CLUSTERDOWN Too many requests wait for shards without a primary";

@@ -65,6 +65,16 @@ pub(crate) fn run(seeds: u64, scenario: impl AsyncFn() + Sync) {
     }
 }
 
+/// Runs a scenario that passes as it is, and expects it to fail with a deliberate mistake in the product.
+pub(crate) fn assert_catches(mistake: &'static str, scenario: impl AsyncFn() + Sync) {
+    run(1, &scenario);
+    let mistaken = try_run(0, async || {
+        env::sim::make_mistake(mistake);
+        scenario().await;
+    });
+    assert!(mistaken.is_err(), "the mistake {mistake} is not caught");
+}
+
 /// The number in a variable of the environment, if it is set.
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;

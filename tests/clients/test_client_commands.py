@@ -1,6 +1,7 @@
 """CLIENT reaches the clients of all nodes, and the cluster port reports only what belongs to its own node."""
 
 import contextlib
+import os
 import signal
 
 import pytest
@@ -214,6 +215,7 @@ def test_a_silent_node_is_left_out():
         with first.connect() as admin, second.connect() as client:
             own, other = admin("CLIENT", "ID"), client("CLIENT", "ID")
             second.signal(signal.SIGSTOP)
+            os.waitpid(second.process.pid, os.WUNTRACED)
             clients = listed(admin)
             assert own in clients and other not in clients
 

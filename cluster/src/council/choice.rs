@@ -4,7 +4,7 @@
 //! change of the council needs a majority of the old and of the new one. A free place goes to a node that is alive and
 //! has the log, in the zone that has the fewest voters. A voter that is gone keeps its place until another node can
 //! take it: a council of two would be no better than one of three with one gone, and a voter that comes back votes at
-//! once. For the same reason a draining voter keeps its place until another node can take it.
+//! once. For the same reason a draining voter keeps its place while its successor gets the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,11 +37,13 @@ pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> 
         (_, 0..5) => 3,
         _ => COUNCIL_LIMIT,
     };
+    let has_successor =
+        lasting().any(|(id, node)| node.state == NodeState::Alive && !standing.voters.contains(id));
     // In order of preference: living voters, dead ones that may return, other nodes, voters that are gone or draining.
     let rank = |id: &NodeId, node: &Node| {
         let (votes, alive) = (standing.voters.contains(id), node.state == NodeState::Alive);
         match (votes, standing.gone.contains(id)) {
-            _ if node.draining => (votes && size > 1).then_some(4),
+            _ if node.draining => (votes && size > 1 && has_successor).then_some(4),
             (true, false) => Some(u8::from(!alive)),
             (false, false) if alive && (standing.has_log)(id) => Some(2),
             (true, true) => Some(3),
@@ -162,6 +164,8 @@ mod tests {
         let behind =
             Standing { voters: &voters, leader: id(1), gone: &ids(&[]), has_log: &|node| *node != id(4) };
         assert_eq!(choose(&four, &behind), voters);
+        kill(&mut four, 4);
+        assert_eq!(chosen(&four, &[1, 2, 3], &[]), ids(&[1, 2]), "a drain ends without a successor, too");
 
         let mut five = topology(&[""; 5]);
         [2, 3].into_iter().for_each(|node| kill(&mut five, node));

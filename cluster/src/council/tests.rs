@@ -385,11 +385,11 @@ async fn until_council_is(cluster: &Cluster, voters: &[u8]) {
             }) {
                 return;
             }
-            match leader {
+            if let Some(leader) = leader {
                 // It may have lost the leadership meanwhile.
-                Some(leader) => drop(leader.reconcile(&BTreeSet::new()).await),
-                None => tokio::time::sleep(Duration::from_millis(1)).await,
+                drop(leader.reconcile(&BTreeSet::new()).await);
             }
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(PATIENCE, keeping).await.expect("the council changes");

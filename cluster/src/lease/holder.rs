@@ -25,9 +25,9 @@ use crate::{
 /// length.
 pub const STARVED_LEASES: u32 = 4;
 
-/// After this many leases without a timely renewal, a node stops acknowledging late promises. The members then treat it
-/// like a node that hears no answers, and let their promises run out. Otherwise a node whose round trip is too long for a
-/// lease would keep its shards without serving them.
+/// After this many leases with late promises and no timely renewal, a node stops acknowledging them. The members then
+/// treat it like a node that hears no answers, and let their promises run out. Otherwise a node whose round trip is too
+/// long for a lease would keep its shards without serving them.
 const LATE_LEASES: u32 = 2;
 
 /// The lease of one incarnation.
@@ -56,6 +56,8 @@ struct Peer {
     /// The newest beat that it has answered.
     heard: u64,
     refused: bool,
+    /// Since when all its promises have arrived too late to be of use.
+    late_since: Option<BootTime>,
 }
 
 impl Holder {
@@ -128,8 +130,12 @@ impl Holder {
         self.beat_at = if on_time > began { on_time } else { began + BEAT };
         for node in self.voters.nodes() {
             self.counter += 1;
-            let peer =
-                self.peers.entry(node).or_insert(Peer { until: BootTime::NEVER, heard: 0, refused: false });
+            let peer = self.peers.entry(node).or_insert(Peer {
+                until: BootTime::NEVER,
+                heard: 0,
+                refused: false,
+                late_since: None,
+            });
             let beat = Beat {
                 counter: self.counter,
                 sent: began,
@@ -159,7 +165,10 @@ impl Holder {
         let is_timely = |until: BootTime| until.since(now) >= BEAT.min(self.lease / 4);
         let is_late =
             matches!(answer.reply, Reply::Promise(lease) if !is_timely(answer.sent + less_drift(lease)));
-        if is_late && now.since(self.renewed) >= self.lease * LATE_LEASES {
+        peer.late_since = peer.late_since.or(Some(now)).filter(|_| is_late);
+        // A member that has stalled sends a burst of late answers, which says nothing about this node.
+        if peer.late_since.is_some_and(|since| now.since(since.max(self.renewed)) >= self.lease * LATE_LEASES)
+        {
             self.lags = true;
         } else {
             peer.heard = peer.heard.max(answer.counter);

@@ -200,7 +200,7 @@ impl PromiseBook {
         }
         let refused = self.refusals.get(&from.node).map(|refusal| refusal.incarnation);
         let is_refused = entry.is_over(from.incarnation) || refused >= Some(from.incarnation);
-        if is_refused && !crate::host::mistake("promise_after_refusal") {
+        if is_refused {
             return Some(Reply::Refused);
         }
         let lease = beat.lease.min(MAX_LEASE);

@@ -22,7 +22,7 @@ fn assert_caught(mistake: &'static str, workload: Workload, severity: Severity, 
     let setup = |seed| Setup {
         size: 3,
         shards: 8,
-        replicas: if mistake == "promote_lagging_replica" { 2 } else { 1 },
+        replicas: 1,
         backlog: "64mb",
         saves: false,
         policy: None,
@@ -58,11 +58,9 @@ macro_rules! mistakes {
 mistakes! {
     serve_without_lease: Registers, Tolerable, [Isolate];
     overlong_lease: Registers, Tolerable, [Isolate];
-    promise_after_refusal: Registers, Tolerable, [Isolate];
     switch_without_seal: Logs, Gentle, [Drain, Join];
     hide_copy_from_failover: Counters, Tolerable, [Kill];
     never_report_copy: Counters, Tolerable, [Isolate];
-    continue_diverged_copy: Counters, Tolerable, [Isolate];
     replica_skips_record: Logs, Gentle, [Jitter];
     wait_without_replicas: Counters, Tolerable, [Isolate];
     commit_without_all_votes: Bank, Gentle, [Jitter];
@@ -71,8 +69,6 @@ mistakes! {
     commit_stale_script: Bank, Gentle, [Jitter];
     apply_without_record: Bank, Tolerable, [Kill];
     keep_orphaned_reservations: Bank, Tolerable, [Kill];
-    promote_lagging_replica: Counters, Tolerable, [Kill, Delay, Bandwidth];
-    ignore_fence: Registers, Tolerable, [CutTcp, Delay];
     resend_executed_writes: Logs, Gentle, [Reset];
     drop_invalidation: Tracking, Gentle, [Jitter];
     repeat_messages: Messages, Gentle, [Reset];

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{
-    env,
-    sim::{self, Cluster, Traffic, Value},
-};
+use crate::sim::{self, Cluster, Traffic, Value};
 
 /// Writes a key to each shard, fails a node, and checks that another node serves all of them again quickly.
 async fn fail_over(node: usize, fault: impl Fn(&Cluster)) {
@@ -74,10 +71,5 @@ async fn hang_before_reply() {
 
 #[test]
 fn a_node_that_loses_its_lease_during_a_turn_acknowledges_nothing_of_that_turn() {
-    sim::run(1, hang_before_reply);
-    let without_check = sim::try_run(0, async || {
-        env::sim::make_mistake("skip_second_lease_check");
-        hang_before_reply().await;
-    });
-    assert!(without_check.is_err(), "the mistake is not caught");
+    sim::assert_catches("skip_second_lease_check", hang_before_reply);
 }

@@ -45,6 +45,7 @@ fn the_new_node_gets_no_message_that_was_meant_for_the_old_one() {
             !cluster.has_logged(0, "the link to a node is up again"),
             "the old node's link leads to the new node"
         );
+        cluster.settle().await;
         let mut new = cluster.connect(2).await;
         new.call(&["SUBSCRIBE", "news"]).await;
         publisher.call(&["PUBLISH", "news", "for the new node"]).await;

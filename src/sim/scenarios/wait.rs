@@ -159,3 +159,17 @@ fn a_replica_that_a_move_drops_is_not_counted() {
         assert_eq!(idle.call(&["WAIT", "1", "1000"]).await, 1, "planned switches lose nothing");
     });
 }
+
+#[test]
+fn the_more_advanced_of_two_replicas_is_promoted() {
+    sim::assert_catches("promote_lagging_replica", async || {
+        let cluster = Cluster::of(4, &["--replicas", "2"]).await;
+        let (key, primary, [_, lags]) = key_beside_the_leader(&cluster);
+        let mut client = cluster.connect(primary).await;
+        cluster.cut(primary, lags, Traffic::Tcp);
+        assert_eq!(client.call(&["SET", &key, "confirmed"]).await, "OK");
+        assert_eq!(client.call(&["WAIT", "1", "0"]).await, 1);
+        cluster.power_off(primary);
+        assert_eq!(cluster.connect(0).await.call(&["GET", &key]).await, "confirmed");
+    });
+}
