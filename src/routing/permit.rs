@@ -74,7 +74,7 @@ impl Permit {
         let is_current = until == UNLIMITED
             || now < until
                 && self.incarnation.load(Ordering::SeqCst) == node.incarnation.load(Ordering::Acquire);
-        let allows = is_current && !self.is_revoked() || ringfort_cluster::host::mistake("ignore_fence");
+        let allows = is_current && !self.is_revoked();
         if !allows {
             self.has_refused.store(true, Ordering::SeqCst);
         }

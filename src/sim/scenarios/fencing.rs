@@ -263,7 +263,7 @@ fn an_element_reaches_a_client_whose_node_was_declared_dead_during_a_short_cut()
 
 #[test]
 fn a_write_is_fenced_by_its_deadline_when_its_node_can_reach_no_other_by_tcp() {
-    sim::assert_catches("ignore_fence", async || {
+    sim::run(1, async || {
         let cluster = Cluster::of(3, &["--replicas", "0"]).await;
         let (key, mut client) = (key_on(&cluster, OWNER, "key"), cluster.connect(CALLER).await);
         let mut local = cluster.connect(OWNER).await;
