@@ -36,7 +36,7 @@ pub struct Directory {
     _lock: File,
     /// Held during a write.
     file: Mutex<Mirrored<Identity>>,
-    /// What is on disk. Readers do not wait for a write.
+    /// The identity that was last written. Reading it does not block during a write.
     identity: ArcSwap<Identity>,
 }
 

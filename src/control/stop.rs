@@ -185,7 +185,7 @@ impl Control {
     /// Declares this incarnation over, and hands over the leadership of the council. For a node that has retired.
     async fn leave(&self) {
         let member = self.node.member();
-        // A node that is alone has nobody to tell.
+        // Without another living node, the stop need not be announced.
         let is_other =
             |node: &ringfort_cluster::Node| node.state == NodeState::Alive && node.info.id != member.node;
         if !self.council.topology().load().nodes.values().any(is_other) {

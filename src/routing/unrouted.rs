@@ -31,7 +31,7 @@ const NO_LEASE_NS: u64 = 1_000_000_000;
 /// Requests of one loop that may wait for somebody to serve their shards.
 const UNROUTED_LIMIT: usize = 1_000_000;
 
-/// Bytes of these requests.
+/// Bytes of these requests, from which on further ones are refused. The last one that is accepted may exceed it.
 const UNROUTED_BYTES_LIMIT: usize = 256 << 20;
 
 const MAY_HAVE_RUN: CommandError = CommandError::other(
@@ -84,7 +84,7 @@ impl Stay {
         Self { version, ..self }
     }
 
-    /// Of a request that need not wait for earlier requests of its link.
+    /// Marks a request that need not wait for earlier requests of its link.
     pub(super) fn independent(self) -> Self {
         Self { is_independent: true, ..self }
     }

@@ -27,8 +27,8 @@ pub fn control(name: &'static str, task: impl Future<Output = ()> + Send + 'stat
     tokio::spawn(task);
 }
 
-/// Starts blocking work on a thread of the runtime's pool. It goes on if the result is dropped, which fails only if the
-/// work panics.
+/// Starts blocking work on a thread of the runtime's pool. The work continues if the returned future is dropped. That
+/// future returns an error only if the work panics.
 pub fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     work: F,
 ) -> impl Future<Output = io::Result<T>> + Send + use<T, F> {

@@ -45,7 +45,7 @@ struct Counts {
     unknown: u64,
 }
 
-/// What is taken from a section.
+/// The entries that one pass over a section loads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     /// The keys that have not expired, and the table of transactions.

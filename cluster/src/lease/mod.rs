@@ -34,8 +34,8 @@
 //!   consents: else a leader that is cut off, which hears nobody, would refuse all others, and keep that when it comes
 //!   back.
 //! - A node that hears none of the answers has no lease, though its beats keep every promise alive. Its beats say which
-//!   answers it has heard; one that hears none is answered rarely, so that promises run out. The same holds for a
-//!   node whose answers keep arriving too late for a lease.
+//!   answers it has received. Voters rarely answer a node that receives none, or receives them too late for a lease,
+//!   so that their promises to it expire.
 //!
 //! Everything here is a state machine without input and output. It is fed datagrams and the time, and returns
 //! datagrams, deadlines and verdicts; [`agent`] joins the parts for one node, and its header has the loop of the thread
