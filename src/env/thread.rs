@@ -6,7 +6,28 @@ use thread_priority::{
     thread_native_id,
 };
 
-pub use super::os::Thread;
+use super::os;
+
+/// A thread whose usage other threads can read.
+#[derive(Debug)]
+pub enum Thread {
+    /// A thread of the operating system.
+    System(os::Thread),
+    /// A thread of the simulator.
+    #[cfg(test)]
+    Simulated(super::sim::process::ThreadId),
+}
+
+impl Thread {
+    /// How the thread uses the processor; `None` if it has ended or the system does not report it.
+    pub fn usage(&self) -> Option<Usage> {
+        match self {
+            Self::System(thread) => thread.usage(),
+            #[cfg(test)]
+            Self::Simulated(id) => Some(Usage { runs: super::sim::process::is_busy(*id), seconds: 0.0 }),
+        }
+    }
+}
 
 /// How a thread uses the processor.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,9 +52,9 @@ pub fn cpu_time() -> u64 {
 pub fn current() -> Option<Thread> {
     #[cfg(test)]
     if super::sim::is_running() {
-        return None;
+        return Some(Thread::Simulated(super::sim::process::current_thread()));
     }
-    Thread::current()
+    os::Thread::current().map(Thread::System)
 }
 
 /// Asks the system to run this thread before others. Returns what was granted, in words.

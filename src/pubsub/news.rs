@@ -285,7 +285,7 @@ impl PubSub {
                 tables.peers.add(*other, true);
             }
         }
-        if was_dead {
+        if was_dead && !ringfort_cluster::host::mistake("resend_messages_after_death") {
             // The peers have forgotten the old incarnation, and so could not recognise an item that is sent twice.
             for peer in tables.peers.all.values_mut() {
                 peer.wants_all = true;

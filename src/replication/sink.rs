@@ -216,7 +216,7 @@ impl Sink {
 
     /// Keeps a staged copy beside the `old` one, or in its place if memory is short.
     fn keep_staged(&mut self, staged: Staged, old: &mut Shard) {
-        if staged.fits_beside(&old.core) {
+        if staged.fits_beside(&old.core) && !ringfort_cluster::host::mistake("drop_old_copy_early") {
             self.staged.insert(old.core.id, staged);
         } else {
             self.node.stats.dropped_copies.add(1);

@@ -72,6 +72,7 @@ impl Permit {
     fn allows_at(&self, node: &Node, now: u64) -> bool {
         let until = self.until.load(Ordering::SeqCst);
         let is_current = until == UNLIMITED
+            || ringfort_cluster::host::mistake("ignore_permit_deadline")
             || now < until
                 && self.incarnation.load(Ordering::SeqCst) == node.incarnation.load(Ordering::Acquire);
         let allows = is_current && !self.is_revoked();
@@ -124,10 +125,15 @@ impl Router {
         }
     }
 
+    /// Whether a request needs a permit, and has no valid one.
+    pub(super) fn lacks_permit(&self, id: PendingId) -> bool {
+        self.pending.get(id).and_then(Pending::needed_permit).is_some_and(|permit| !permit.allows(&self.node))
+    }
+
     /// Whether a request is held back, and has no valid permit.
     pub(super) fn awaits_permit(&self, id: PendingId) -> bool {
-        let held = self.pending.get(id).filter(|pending| matches!(pending.state, State::Unrouted));
-        held.and_then(Pending::needed_permit).is_some_and(|permit| !permit.allows(&self.node))
+        self.pending.get(id).is_some_and(|pending| matches!(pending.state, State::Unrouted))
+            && self.lacks_permit(id)
     }
 
     /// Holds a write back if its permit does not allow it. Returns whether it did.

@@ -144,11 +144,12 @@ impl Router {
             let (asker, may_wait) = (pending.asker, pending.request.as_request().may_wait());
             let has_come = matches!(pending.state, State::Moving);
             let may_write = pending.request.command.may_write();
-            // The request's own size does not count: a large one often waits for a permit, whose renewal is behind it.
             let is_full = self.pending.unrouted.len() >= UNROUTED_LIMIT
                 || self.pending.unrouted_bytes >= UNROUTED_BYTES_LIMIT;
             let is_throttled = self.is_under_backpressure(id);
-            if has_come && is_full && !is_throttled {
+            // A large request often outlasts its permit, and the renewal arrives after the requests that follow it. The
+            // calling node limits how many of these there are.
+            if has_come && is_full && !is_throttled && !self.lacks_permit(id) {
                 let text = "CLUSTERDOWN Too many requests wait for shards without a primary";
                 return self.finish(id, CommandError::other(text).into());
             }

@@ -162,6 +162,12 @@ impl Cluster {
         process::pause(node, Some(thread));
     }
 
+    /// Keeps one thread of a node busy, as a long command does. Unlike a paused thread, it counts as alive.
+    pub(crate) fn occupy_thread(&self, node: usize, thread: &str) {
+        tracing::info!(node, thread, "busy");
+        process::occupy(node, thread);
+    }
+
     /// Resumes a node and all its threads.
     pub(crate) fn resume(&self, node: usize) {
         tracing::info!(node, "resume");

@@ -38,7 +38,8 @@ const REORDER: u32 = 16;
 /// A task that blocks its thread for longer than this is in an endless loop.
 const LONGEST_STALL: Millis = 3_600_000;
 
-type ThreadId = u64;
+/// Identifies a simulated thread.
+pub type ThreadId = u64;
 
 /// A task that stays on its thread.
 pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
@@ -80,6 +81,8 @@ struct Thread {
     machine: MachineId,
     name: String,
     is_paused: bool,
+    /// Whether it uses the processor while it is paused.
+    is_busy: bool,
     stalled_until: Millis,
     /// The millisecond of the last poll, and the polls in it.
     polls: (Millis, u32),
@@ -91,8 +94,8 @@ struct Thread {
 
 impl Thread {
     fn new(machine: MachineId, name: &str) -> Self {
-        let (tasks, held) = Default::default();
-        Self { machine, name: name.into(), is_paused: false, stalled_until: 0, polls: (0, 0), tasks, held }
+        let (is_paused, is_busy, tasks, held) = Default::default();
+        Self { machine, name: name.into(), is_paused, is_busy, stalled_until: 0, polls: (0, 0), tasks, held }
     }
 }
 
@@ -305,6 +308,20 @@ pub fn pause(machine: MachineId, name: Option<&str>) {
     });
 }
 
+/// Keeps the threads with this name busy until [`resume`], as a long command does: they run no task, but use the processor.
+pub fn occupy(machine: MachineId, name: &str) {
+    with(|world| {
+        for thread in world.processes.threads_of(machine).filter(|thread| thread.name == name) {
+            (thread.is_paused, thread.is_busy) = (true, true);
+        }
+    });
+}
+
+/// Whether a thread is [occupied](occupy).
+pub fn is_busy(id: ThreadId) -> bool {
+    with(|world| world.processes.threads.get(&id).is_some_and(|thread| thread.is_busy))
+}
+
 /// Resumes a process and all its threads.
 pub fn resume(machine: MachineId) {
     with(|world| {
@@ -315,7 +332,7 @@ pub fn resume(machine: MachineId) {
             .into_iter()
             .for_each(|process| process.is_paused = false);
         for thread in world.processes.threads_of(machine) {
-            thread.is_paused = false;
+            (thread.is_paused, thread.is_busy) = (false, false);
             thread.held.wake();
         }
     });
@@ -337,6 +354,11 @@ pub fn expose<T: Any + Send + Sync>(value: &Arc<T>) {
 /// What the machine's running process has exposed.
 pub fn exposed<T: Any + Send + Sync>(machine: MachineId) -> Option<Arc<T>> {
     with(|world| world.processes.of_machine.get(&machine)?.exposed.clone())?.downcast().ok()
+}
+
+/// The thread that runs the caller.
+pub fn current_thread() -> ThreadId {
+    CURRENT.get().0
 }
 
 /// The machine that runs the caller.

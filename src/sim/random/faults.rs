@@ -46,6 +46,8 @@ pub(super) enum Kind {
     Wipe,
     Pause,
     PauseThread,
+    /// An event loop runs a long command.
+    BusyLoop,
     /// Repeated short pauses.
     Flap,
     Isolate,
@@ -84,6 +86,7 @@ impl Kind {
         Self::Wipe,
         Self::Pause,
         Self::PauseThread,
+        Self::BusyLoop,
         Self::Flap,
         Self::Isolate,
         Self::CutPair,
@@ -172,7 +175,7 @@ impl Fault {
                 drifts.into_iter().enumerate().for_each(|(node, ppm)| clock::set_drift(node, ppm));
             }
             Kind::Kill | Kind::PowerLoss | Kind::Wipe => self.crash(run).await,
-            Kind::Pause | Kind::PauseThread | Kind::Flap => self.pause(run, random).await,
+            Kind::Pause | Kind::PauseThread | Kind::BusyLoop | Kind::Flap => self.pause(run, random).await,
             Kind::Isolate => self.change_links(run, "", &all, cut).await,
             Kind::CutPair => self.change_links(run, "", &pair, cut).await,
             Kind::CutOneWay => {
@@ -287,6 +290,10 @@ impl Fault {
             let thread = one_of(random, &["control", "beats", "raft-log", "loop-0", &last_loop]);
             self.begin(run, format_args!("in {thread}"));
             cluster.pause_thread(victim, thread);
+        } else if self.kind == Kind::BusyLoop {
+            let thread = format!("loop-{}", random.usize(..run.setup.threads));
+            self.begin(run, format_args!("in {thread}"));
+            cluster.occupy_thread(victim, &thread);
         } else {
             self.begin(run, "");
             cluster.pause(victim);

@@ -30,8 +30,8 @@ const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 /// Checks that the nodes which no fault is aimed at serve each shard of which they have a copy in sync, if they are a
 /// quorum. All the faults must have begun, and must last until this returns.
 pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
-    // A slow link may delay writes by any time, and a stop of all nodes leaves no quorum.
-    if faults.iter().any(|fault| matches!(fault.kind, Kind::Bandwidth | Kind::StopAll)) {
+    // A slow link or a long command may delay writes by any time, and a stop of all nodes leaves no quorum.
+    if faults.iter().any(|fault| matches!(fault.kind, Kind::Bandwidth | Kind::BusyLoop | Kind::StopAll)) {
         return;
     }
     sleep(REACTS_WITHIN).await;

@@ -267,7 +267,7 @@ async fn begin_full_sync(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn a_replica_keeps_its_old_copy_during_a_full_sync() {
-    sim::run(1, async || {
+    sim::assert_catches("drop_old_copy_early", async || {
         let cluster = Cluster::of(3, &SMALL_LOGS).await;
         let keys = begin_full_sync(&cluster).await;
         cluster.power_off(PRIMARY);

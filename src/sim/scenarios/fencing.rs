@@ -282,3 +282,48 @@ fn a_write_is_fenced_by_its_deadline_when_its_node_can_reach_no_other_by_tcp() {
         assert_eq!(local.call(&["GET", &key]).await, Value::Nil);
     });
 }
+
+#[test]
+fn a_loop_that_was_busy_does_not_run_a_write_whose_deadline_has_passed() {
+    sim::assert_catches("ignore_permit_deadline", async || {
+        let cluster = Cluster::of(3, &["--threads", "2", "--replicas", "0"]).await;
+        let key = key_on(&cluster, OWNER, "key");
+        // Connections are spread over the loops of a node, so some of these reach each loop of the owner.
+        let (mut callers, mut locals) = (Vec::new(), Vec::new());
+        for _ in 0..8 {
+            callers.push(cluster.connect(CALLER).await);
+            locals.push(cluster.connect(OWNER).await);
+        }
+        for busy in ["loop-0", "loop-1"] {
+            for client in callers.iter_mut().chain(&mut locals) {
+                assert_eq!(client.call(&["SET", &key, "first"]).await, "OK");
+            }
+            cluster.occupy_thread(OWNER, busy);
+            for caller in &mut callers {
+                caller.send(&["SET", &key, "zombie"]).await.unwrap();
+            }
+            sim::sleep(20).await;
+            cluster.isolate(CALLER, Traffic::Tcp);
+            for caller in &mut callers {
+                caller.receive().await.unwrap();
+            }
+            let mut idle = None;
+            for (at, local) in locals.iter_mut().enumerate() {
+                local.send(&["PING"]).await.unwrap();
+                if tokio::time::timeout(Duration::from_millis(20), local.receive()).await.is_ok() {
+                    idle = Some(at);
+                }
+            }
+            let local = &mut locals[idle.expect("a client of the other loop")];
+            assert_eq!(local.call(&["DEL", &key]).await, 1);
+            cluster.resume(OWNER);
+            sim::sleep(500).await;
+            assert_eq!(local.call(&["GET", &key]).await, Value::Nil);
+            cluster.heal();
+            cluster.settle().await;
+            for local in &mut locals {
+                *local = cluster.connect(OWNER).await;
+            }
+        }
+    });
+}

@@ -1,10 +1,13 @@
 //! Published messages under faults.
 
-use crate::sim::{self, Cluster, Traffic, Value};
+use crate::{
+    env::sim::tcp,
+    sim::{self, Cluster, Traffic, Value},
+};
 
 #[test]
 fn a_node_that_was_declared_dead_does_not_repeat_a_message() {
-    sim::run(2, async || {
+    sim::assert_catches("resend_messages_after_death", async || {
         let cluster = Cluster::of(3, &[]).await;
         let (mut publisher, mut subscriber) = (cluster.connect(1).await, cluster.connect(2).await);
         subscriber.call(&["SUBSCRIBE", "news"]).await;
@@ -21,6 +24,8 @@ fn a_node_that_was_declared_dead_does_not_repeat_a_message() {
         let member = cluster.state(1).unwrap().member();
         sim::until(2_000, "the publisher's node is dead", async || !cluster.topology().is_alive(member))
             .await;
+        // The acknowledgement is not retransmitted either.
+        tcp::reset(1, 2);
         cluster.heal();
         cluster.settle().await;
         assert_eq!(publisher.call(&["PUBLISH", "news", "second"]).await, 1);
