@@ -315,6 +315,42 @@ mod tests {
     }
 
     #[test]
+    fn pending_entries_of_a_stream_are_copied_in_parts() {
+        for seed in 0..6 {
+            let (mut dice, mut bench, mut id) = (Dice::new(seed), Bench::new(), 6_000);
+            (1..=id).for_each(|id| drop(bench.run(&format!("xadd stream {id} f v"))));
+            for group in ["a", "b"] {
+                bench.run(&format!("xgroup create stream {group} 0"));
+                for batch in 0..500 {
+                    bench.run(&format!("xreadgroup group {group} c{} count 11 streams stream >", batch % 7));
+                }
+            }
+            let steps = copy(&mut bench, |bench| {
+                id += 1;
+                let (old, group) = (dice.roll() % id + 1, ["a", "b", "new"][dice.roll() as usize % 3]);
+                let consumer = dice.roll() % 8;
+                bench.run(&match dice.roll() % 14 {
+                    0 => format!("xadd stream {id} f v"),
+                    1 => format!("xadd stream delref maxlen 5900 {id} f v"),
+                    2 => format!("xreadgroup group {group} c{consumer} count 3 streams stream >"),
+                    3 => format!("xreadgroup group {group} c{consumer} count 3 streams stream {old}"),
+                    4 => format!("xack stream {group} {old}"),
+                    5 => format!("xclaim stream {group} c{consumer} 0 {old}"),
+                    6 => format!("xautoclaim stream {group} c{consumer} 0 {old} count 5"),
+                    7 => format!("xdel stream {old}"),
+                    8 => format!("xackdel stream {group} delref ids 1 {old}"),
+                    9 => format!("xnack stream {group} fail ids 1 {old}"),
+                    10 if consumer == 0 => format!("xgroup delconsumer stream {group} c3"),
+                    11 => "xgroup create stream new 3000".into(),
+                    12 => "xgroup destroy stream new".into(),
+                    _ => format!("xsetid stream {id}"),
+                });
+            });
+            assert!(steps.iter().all(|bytes| *bytes < 32 << 10), "{steps:?}");
+        }
+    }
+
+    #[test]
     fn large_elements_do_not_make_long_steps() {
         let (mut bench, long) = (Bench::new(), "x".repeat(40_000));
         for number in 1..=70 {

@@ -7,7 +7,10 @@ use crate::{
     store::{
         Object, Value,
         copy::Sent,
-        objects::{list::ListRef, stream::Stream},
+        objects::{
+            list::ListRef,
+            stream::{Stream, StreamId},
+        },
         packed::Item,
     },
 };
@@ -29,11 +32,15 @@ pub fn next_part(key: &[u8], value: Value<'_>, sent: &mut Sent, emit: &mut dyn F
             ) {
                 Some(next) => *start = next,
                 None => {
-                    end_stream(key, stream, emit);
-                    return false;
+                    end_entries(key, stream, emit);
+                    *sent = Sent::PendingBefore(StreamId::MIN);
+                    return next_part(key, value, sent, emit);
                 }
             }
             true
+        }
+        (Value::Big(Object::Stream(stream)), Sent::PendingBefore(start)) => {
+            restore::pending_part(key, stream, *start, emit).map(|next| *start = next).is_some()
         }
         (Value::Shared(bytes), Sent::Bytes(from)) => {
             let mut put = |at: usize, part: &[u8]| {
@@ -120,9 +127,9 @@ fn next_elements(key: &[u8], object: &Object, from: u32, emit: &mut dyn FnMut(&[
     }
 }
 
-/// Ends the copy of a stream, whose entries were all sent. Some of the first ones may have been trimmed since, so they
-/// are removed from the copy.
-fn end_stream(key: &[u8], stream: &Stream, emit: &mut dyn FnMut(&[&[u8]])) {
+/// Sends the counters, groups and consumers of a stream whose entries were all sent. Some of the first entries may have
+/// been trimmed since, so they are removed from the copy.
+fn end_entries(key: &[u8], stream: &Stream, emit: &mut dyn FnMut(&[&[u8]])) {
     let mut len = itoa::Buffer::new();
     emit(&[b"XTRIM", key, b"MAXLEN", b"=", len.format(stream.len()).as_bytes()]);
     restore::frame(key, stream, emit);

@@ -3,12 +3,14 @@
 //! XADD and XSETID rebuild the entries and the counters of the stream, and XGROUP CREATE its groups. Redis has no
 //! command that sets the times of a consumer, or that makes an entry pending which was deleted since.
 
+use std::ops::Bound;
+
 use ringfort_protocol::{Args, number::parse_i64};
 
 use super::{WRITE, change, change_group, effects, idempotence};
 use crate::{
     commands::{Command, CommandError, Cx, Done, KeyFlags, KeySpec, Run, parse, streams::ids},
-    store::objects::stream::{Group, Stream, StreamId},
+    store::objects::stream::{Group, Pending, Stream, StreamId},
 };
 
 /// The effects that clients cannot call.
@@ -110,10 +112,14 @@ fn put(cx: &mut Cx<'_>, args: Args<'_>, work: impl FnOnce(&mut Group)) -> Result
 /// Maximum number of pending entries in one effect.
 const CHUNK: usize = 64;
 
+/// The number of pending entries in one part of a copy. It is shared by the groups of the stream.
+const PENDING_PART: usize = 128;
+
 /// Passes the commands that rebuild a stream to `emit`.
 pub(in crate::commands) fn rebuild(key: &[u8], stream: &Stream, emit: &mut dyn FnMut(&[&[u8]])) {
     entries(key, stream, StreamId::MIN, usize::MAX, emit);
     frame(key, stream, emit);
+    stream.groups().for_each(|(name, group)| pending(key, name, group, group.pending_in(..), emit));
 }
 
 /// Passes the commands that add up to `most` entries, from `start` on, to `emit`. Returns the id of the next entry, if
@@ -148,7 +154,8 @@ pub(in crate::commands) fn entries(
     entries.next().map(|entry| entry.id)
 }
 
-/// Passes the commands that rebuild everything else of a stream to `emit`. Its entries must exist already.
+/// Passes the commands that rebuild the counters, groups and consumers of a stream to `emit`, without the entries that
+/// are pending for a consumer. The entries of the stream must exist already.
 pub(in crate::commands) fn frame(key: &[u8], stream: &Stream, emit: &mut dyn FnMut(&[&[u8]])) {
     if stream.is_empty() {
         let id = stream.last.max(StreamId { ms: 0, seq: 1 });
@@ -181,18 +188,46 @@ fn rebuild_group(key: &[u8], name: &[u8], group: &Group, emit: &mut dyn FnMut(&[
     emit(&[b"XGROUP", b"CREATE", key, name, group.last.text().as_bytes(), b"ENTRIESREAD", read]);
     for consumer in group.consumers() {
         effects::consumer(key, name, consumer.name(), (consumer.seen, consumer.active), emit);
-        let mut pending =
-            consumer.pending().iter().filter_map(|id| Some((*id, group.pending(*id)?))).peekable();
-        while pending.peek().is_some() {
-            let parts: Vec<String> = pending
-                .by_ref()
-                .take(CHUNK)
+    }
+}
+
+/// Passes the effects that add some pending entries of all groups, from `start` on, to `emit`. Returns the id at which the
+/// next part begins, if there are more.
+pub(in crate::commands) fn pending_part(
+    key: &[u8],
+    stream: &Stream,
+    start: StreamId,
+    emit: &mut dyn FnMut(&[&[u8]]),
+) -> Option<StreamId> {
+    let share = PENDING_PART.div_ceil(stream.groups().len().max(1));
+    let ends = stream.groups().filter_map(|(_, group)| Some(group.pending_in(start..).nth(share)?.0));
+    let next = ends.min();
+    let range = (Bound::Included(start), next.map_or(Bound::Unbounded, Bound::Excluded));
+    stream.groups().for_each(|(name, group)| pending(key, name, group, group.pending_in(range), emit));
+    next
+}
+
+/// Passes the effects that make `entries` of a group pending for their consumers to `emit`. Skips released entries.
+fn pending<'a>(
+    key: &[u8],
+    name: &[u8],
+    group: &Group,
+    entries: impl Iterator<Item = (StreamId, &'a Pending)>,
+    emit: &mut dyn FnMut(&[&[u8]]),
+) {
+    let mut owned = entries.filter(|(_, pending)| !pending.is_released()).peekable();
+    while owned.peek().is_some() {
+        let mut chunk: Vec<_> = owned.by_ref().take(CHUNK).collect();
+        chunk.sort_by_key(|(_, pending)| group.owner_name(pending));
+        for run in chunk.chunk_by(|a, b| group.owner_name(a.1) == group.owner_name(b.1)) {
+            let words: Vec<String> = run
+                .iter()
                 .flat_map(|(id, pending)| {
                     [id.to_string(), pending.time.to_string(), pending.count.to_string()]
                 })
                 .collect();
-            let mut command = vec![PENDING.name.as_bytes(), key, name, consumer.name()];
-            command.extend(parts.iter().map(String::as_bytes));
+            let mut command = vec![PENDING.name.as_bytes(), key, name, group.owner_name(run[0].1)];
+            command.extend(words.iter().map(String::as_bytes));
             emit(&command);
         }
     }

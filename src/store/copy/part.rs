@@ -72,6 +72,8 @@ pub enum Sent {
     Head(usize),
     /// Of a stream: the entries before this one.
     Before(StreamId),
+    /// Of a stream: everything but the pending entries of its groups from this id on.
+    PendingBefore(StreamId),
     /// Of a string: this many of the first bytes.
     Bytes(usize),
 }
@@ -152,6 +154,9 @@ impl Part {
             Sent::Before(cursor) if is_among(&[b"XSETID"]) => {
                 effect.nth(1).and_then(stream_id).filter(|last| *last >= *cursor).map(|_| false)
             }
+            // Effects on pending entries name them and their whole new state.
+            Sent::PendingBefore(_) if is_among(&ON_STREAMS) => Some(true),
+            Sent::PendingBefore(_) if is_among(&[b"XDEL", b"stream.trimmed", b"XSETID"]) => Some(true),
             Sent::Bytes(_) if is_among(&ON_STRINGS) => Some(true),
             Sent::Bytes(sent) if is_among(&[b"BITFIELD"]) => {
                 // A field across the cursor is computed from bytes that the copy lacks. Each operation has three or more
