@@ -22,6 +22,8 @@ const SNAPSHOTS: &str = "snapshots";
 pub(super) struct Backup {
     /// In the order in which they are loaded.
     pub(super) parts: Vec<Part>,
+    /// A file to load only the libraries of functions from, since no file of the newest snapshot is loaded whole.
+    pub(super) libraries: Option<PathBuf>,
     /// A description of each thing that should be there and is not.
     pub(super) missing: Vec<String>,
     /// Whether no manifest says that the files belong together.
@@ -90,7 +92,7 @@ impl Backup {
 
     fn of_files(files: Vec<PathBuf>) -> Self {
         let parts = files.into_iter().map(|file| Part { file, sections: None }).collect();
-        Self { parts, missing: Vec::new(), is_loose: true }
+        Self { parts, is_loose: true, ..Self::default() }
     }
 
     fn of_aof_manifest(manifest: &Path) -> Result<Self, String> {
@@ -148,13 +150,15 @@ impl Backup {
         let covered = manifest::newest_of_shards(usable().map(|(_, manifest)| manifest));
         let is_needed =
             |manifest: &Manifest, section: &Section| covered.get(&section.shard) == Some(&&*manifest.id);
-        // One snapshot is read whole, for its libraries.
-        let whole = usable().position(|(_, other)| other.sections().all(|section| is_needed(other, section)));
+        // Libraries stand before the sections of a file. They are loaded with the newest snapshot, or else on their own.
+        let is_whole = newest.sections().all(|section| is_needed(newest, section));
+        let files = newest.files.iter().map(|file| path.join(&file.name));
+        backup.libraries = files.filter(|_| !is_whole).find(|file| file.is_file());
         for (index, (directory, manifest)) in usable().enumerate() {
             for file in &manifest.files {
                 let needed: Vec<_> =
                     file.sections.iter().filter(|section| is_needed(manifest, section)).cloned().collect();
-                if Some(index) == whole {
+                if index == 0 && is_whole {
                     backup.add(directory.join(&file.name), None);
                 } else if !needed.is_empty() {
                     backup.add(directory.join(&file.name), Some(needed));

@@ -89,12 +89,7 @@ pub(super) fn load<R: Read>(
         match reader.next_item().map_err(Failure::File)? {
             Item::Fact(name, value) => loader.note_fact(&name, &value),
             Item::Size { db, keys } => expected += if choice.has_db(db) { keys } else { 0 },
-            Item::Library(code) => {
-                match target.connect(0)?.call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &code]) {
-                    Err(Error::Refused { text, .. }) => loader.refuse(b"a library of functions", &text),
-                    answer => drop(answer?),
-                }
-            }
+            Item::Library(code) => load_library(&code, loader, target)?,
             Item::Key(key) if choice.has_db(key.db) && choice.has_name(&key.name) => {
                 loader.add(key).map_err(Failure::Cluster)?;
             }
@@ -104,6 +99,14 @@ pub(super) fn load<R: Read>(
             Item::Key(_) | Item::Foreign { .. } => {}
             Item::End => break,
         }
+    }
+    Ok(())
+}
+
+fn load_library(code: &[u8], loader: &mut Loader, target: &Target) -> Result<(), Failure> {
+    match target.connect(0)?.call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
+        Err(Error::Refused { text, .. }) => loader.refuse(b"a library of functions", &text),
+        answer => drop(answer?),
     }
     Ok(())
 }
@@ -142,21 +145,34 @@ pub fn restore(options: &Options, mut show: impl FnMut(&Step)) -> Result<Summary
                 Some(sections) => bring_sections(file, sections, &options.choice, &target, &mut summary),
                 None => bring(file, options, &target, keys == 0, postponed.as_ref(), &mut summary, &mut show),
             };
-            match result {
-                Ok(()) => {}
-                Err(Failure::File(error)) if options.partial => {
-                    summary.damaged.push(format!("{}, {error}", file.display()));
-                }
-                Err(error) => return Err(format!("{}: {error}", file.display())),
-            }
+            note_outcome(result, file, options, &mut summary)?;
         }
-        Ok(())
+        backup.libraries.iter().try_for_each(|file| {
+            note_outcome(bring_libraries(file, &target, &mut summary), file, options, &mut summary)
+        })
     };
     let brought = bring_all();
     if let Some(postponed) = postponed {
         postponed.settle(&target).map_err(|error| format!("deadlines could not be set: {error}"))?;
     }
     brought.map(|()| summary)
+}
+
+/// Turns a failure into an error that names the file. With `--partial`, damage is only reported.
+fn note_outcome(
+    result: Result<(), Failure>,
+    file: &Path,
+    options: &Options,
+    summary: &mut Summary,
+) -> Result<(), String> {
+    match result {
+        Ok(()) => {}
+        Err(Failure::File(error)) if options.partial => {
+            summary.damaged.push(format!("{}, {error}", file.display()));
+        }
+        Err(error) => return Err(format!("{}: {error}", file.display())),
+    }
+    Ok(())
 }
 
 /// Brings a file over. Deadlines are `postponed` if commands follow its keys, be it in another file.
@@ -190,6 +206,22 @@ fn bring(
     let (rest, source) = reader.into_rest();
     let rest = io::Cursor::new(rest).chain(source);
     aof::bring(rest, &step.file, &options.choice, target, owns_all, postponed, summary)
+}
+
+/// Loads only the libraries from the file of a snapshot.
+fn bring_libraries(file: &Path, target: &Target, summary: &mut Summary) -> Result<(), Failure> {
+    let source = File::open(file).map_err(|error| Failure::Cluster(error.to_string()))?;
+    let mut reader = Reader::new(source).map_err(Failure::File)?;
+    let mut loader = Loader::for_files(target.clone());
+    loop {
+        match reader.next_item().map_err(Failure::File)? {
+            Item::Fact(..) => {}
+            Item::Library(code) => load_library(&code, &mut loader, target)?,
+            _ => break,
+        }
+    }
+    summary.refused.join(loader.finish().map_err(Failure::Cluster)?.1);
+    Ok(())
 }
 
 /// Loads some shards from the file of a snapshot.

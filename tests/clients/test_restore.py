@@ -140,6 +140,23 @@ def test_a_backup_of_all_nodes_gives_the_newest_version_of_each_shard(here, rest
     assert here("DBSIZE") == 0
 
 
+def test_libraries_are_restored_when_no_snapshot_is_the_newest_for_all_its_shards(here, restore, tmp_path):
+    keys = [f"key:{number}" for number in range(100)]
+    with Cluster(1, arguments=ARGUMENTS) as cluster, cluster.nodes[0].connect(PATIENCE) as there:
+        there("FUNCTION", "LOAD", "#!lua name=saved\nredis.register_function('one', function() return 1 end)")
+        for _ in range(2):
+            there.pipeline([("SET", key, "value") for key in keys])
+            assert there("SAVE") == "OK"
+            shutil.copytree(cluster.nodes[0].data / "snapshots", tmp_path, dirs_exist_ok=True)
+    # The older snapshot is ahead in one shard, as if a replica that lagged had saved the newer one.
+    older, _ = sorted(tmp_path.glob("*/manifest.json"))
+    manifest = json.loads(older.read_text())
+    manifest["files"][0]["sections"][0]["position"]["offset"] += 1 << 30
+    older.write_text(json.dumps(manifest))
+    assert restore(tmp_path).returncode == 0
+    assert here.pipeline([("DBSIZE",), ("FCALL", "one", 0), ("FUNCTION", "FLUSH")]) == [100, 1, "OK"]
+
+
 def test_zipmaps_and_template_hashes_are_loaded_from_files(here, restore, tmp_path):
     assert restore(rdb(tmp_path, b"REDIS0006", b"\x09\x01z" + text(ZIPMAP))).returncode == 0
     assert pairs(here("HGETALL", "z")) == {b"f": b"v", b"long": b"x" * 300}
