@@ -1,9 +1,9 @@
 //! The data as commands see it: read a key, or edit it.
 //!
 //! A command gets a [`Db`] with the shards of its keys locked. [`Db::read`] lends a view; [`Db::edit`] is the only
-//! way to change anything. An edit alone removes what has expired, keeps the account of memory, counts the change
-//! and passes effects on to the log and to copies in the making, so no command can forget them. A key is moved to
-//! another one by [`Edit::take`] and [`Edit::put_back`], never by two edits at once.
+//! way to change anything. An edit alone removes what has expired, keeps the account of memory, counts the change,
+//! keeps [undo records](super::Undo), and passes effects on to the log and to copies in the making, so no command can
+//! forget them. A key is moved to another one by [`Edit::take`] and [`Edit::put_back`], never by two edits at once.
 //!
 //! A view cannot outlive the lock it was taken under:
 //!
@@ -35,7 +35,9 @@ use super::{
     log::put_record,
     s3fifo::Admission,
     shard::{Core, Place, Role, SPOT, Shard},
-    value::{Encoding, INLINE_STRING, Kind, Object, Value, splice_shared},
+    trash::Dropped,
+    undo::{Journal, Large, Tracked, track},
+    value::{Encoding, INLINE_STRING, Kind, Object, Value},
     waiting::Mark as WatchMark,
 };
 
@@ -368,9 +370,20 @@ pub struct Taken {
 
 /// A value without a key.
 #[derive(Debug)]
-enum Owned {
+pub(super) enum Owned {
     Small(Encoding, Box<[u8]>),
     Object(Box<Object>),
+}
+
+impl Owned {
+    /// A copy of a small value; `None` for a large one.
+    pub(super) fn small(value: Value<'_>) -> Option<Self> {
+        match value {
+            Value::Str(bytes) => Some(Self::Small(Encoding::Str, bytes.into())),
+            Value::Packed(encoding, bytes) => Some(Self::Small(encoding, bytes.into())),
+            Value::Shared(_) | Value::Big(_) => None,
+        }
+    }
 }
 
 impl Taken {
@@ -477,14 +490,14 @@ impl<'k> Edit<'_, 'k> {
     }
 
     fn put_content(&mut self, clock: u32, deadline: Option<u64>, content: Content<'_>) {
-        self.mark(self.place.is_some());
+        self.mark();
         match self.place {
             None => {
                 self.place = Some(self.shard.insert(self.db, self.key, clock, deadline, content));
             }
             Some(place) => {
                 let old = self.shard.replace(self.db, place, self.key, clock, deadline, content);
-                self.shard.core.drop_later(old);
+                self.retire(old);
             }
         }
         if self.shard.core.follows(self.key.hash) {
@@ -498,7 +511,7 @@ impl<'k> Edit<'_, 'k> {
     /// # Panics
     /// If the key is vacant, holds a large collection, or has no such bytes.
     pub fn splice(&mut self, cut: Range<usize>, with: &[&[u8]]) {
-        self.mark(true);
+        self.mark();
         let place = self.occupied();
         let len = |bytes: &[u8]| bytes.len() - cut.len() + with.iter().map(|part| part.len()).sum::<usize>();
         let entry = self.shard.entry(self.db, place);
@@ -507,12 +520,7 @@ impl<'k> Edit<'_, 'k> {
                 self.splice_string(bytes.to_vec(), cut, with);
             }
             Value::Shared(bytes) if len(bytes) > INLINE_STRING => {
-                self.access.touch(&entry.spot.clock);
-                self.shard.object(self.db, place, |object| {
-                    if let Object::Str(bytes) = object {
-                        splice_shared(bytes, cut, with);
-                    }
-                });
+                self.change_in_place(|bytes: &mut Tracked<'_, Bytes>| bytes.splice(cut, with));
             }
             Value::Shared(bytes) => self.splice_string(bytes.to_vec(), cut, with),
             _ => {
@@ -527,7 +535,7 @@ impl<'k> Edit<'_, 'k> {
     /// # Panics
     /// If the key is vacant, holds no packed run, or has no such bytes.
     pub(super) fn splice_run(&mut self, cut: Range<usize>, with: &[&[u8]], count: usize) {
-        self.mark(true);
+        self.mark();
         let place = self.occupied();
         self.access.touch(&self.shard.spot(self.db, place).clock);
         self.shard.splice_run(self.db, place, cut, with, count);
@@ -543,26 +551,37 @@ impl<'k> Edit<'_, 'k> {
         self.put_object(object, self.deadline());
     }
 
-    /// Changes a large collection. The account of memory follows.
+    /// Changes a large value; `None` if it is not a `T`. The memory account and the undo records follow.
     ///
     /// # Panics
     /// If the key is vacant or holds a small value.
-    pub fn object<R>(&mut self, change: impl FnOnce(&mut Object) -> R) -> R {
-        self.mark(true);
-        let place = self.occupied();
-        self.access.touch(&self.shard.spot(self.db, place).clock);
-        self.shard.object(self.db, place, change).expect("only large values are changed as objects")
+    pub fn object<T: Large, R>(&mut self, change: impl FnOnce(&mut Tracked<'_, T>) -> R) -> Option<R> {
+        self.mark();
+        self.change_in_place(change)
     }
 
-    /// The same, where WATCH takes it for a change only if the result says so.
-    pub fn object_watched<R>(
+    fn change_in_place<T: Large, R>(&mut self, change: impl FnOnce(&mut Tracked<'_, T>) -> R) -> Option<R> {
+        let place = self.occupied();
+        self.access.touch(&self.shard.spot(self.db, place).clock);
+        let is_recording = self.shard.core.tracks(self.db, self.key);
+        let change = |object: &mut Object| Some(track(T::of(object)?, is_recording, change));
+        let (result, inverses) =
+            self.shard.object(self.db, place, change).expect("only large values are changed as objects")?;
+        if let Some(inverses) = inverses {
+            self.shard.save_inverses(self.db, self.key, place, inverses);
+        }
+        Some(result)
+    }
+
+    /// Like [`Self::object`], but WATCH sees a change only if `is_change` says so.
+    pub fn object_watched<T: Large, R>(
         &mut self,
-        change: impl FnOnce(&mut Object) -> R,
+        change: impl FnOnce(&mut Tracked<'_, T>) -> R,
         is_change: impl FnOnce(&R) -> bool,
-    ) -> R {
+    ) -> Option<R> {
         let mark = self.shard.core.mark(self.db, self.key);
         let result = self.object(change);
-        if !is_change(&result) {
+        if !result.as_ref().is_some_and(is_change) {
             self.shard.core.restore_mark(self.db, self.key, mark);
         }
         result
@@ -592,7 +611,7 @@ impl<'k> Edit<'_, 'k> {
     /// Sets or clears the deadline of an occupied key.
     pub fn set_deadline(&mut self, deadline: Option<u64>) {
         if let Some(place) = self.place {
-            self.mark(true);
+            self.mark();
             self.shard.set_deadline(self.db, place, deadline);
         }
     }
@@ -620,35 +639,46 @@ impl<'k> Edit<'_, 'k> {
 
     /// Removes the key. Returns whether there was one.
     pub fn remove(&mut self) -> bool {
-        let Some(place) = self.place.take() else {
+        let Some(place) = self.place else {
             return false;
         };
-        self.mark(true);
+        self.mark();
+        self.place = None;
         let object = self.shard.remove(self.db, place);
-        self.shard.core.drop_later(object);
+        self.retire(object);
         if self.shard.core.follows(self.key.hash) {
             self.shard.core.outlook.remove(self.key.hash);
         }
         true
     }
 
-    /// Removes the key and returns its value.
+    /// Removes the key and returns its value. If an undo record needs a large value, the caller gets a copy. That costs
+    /// no more than logging the value under its new key.
     pub fn take(&mut self) -> Option<Taken> {
-        let place = self.place.take()?;
-        self.mark(true);
+        let place = self.place?;
+        self.mark();
+        self.place = None;
         let entry = self.shard.entry(self.db, place);
-        let (clock, deadline) = (entry.spot.clock.get(), entry.deadline());
-        let small = match entry.value() {
-            Value::Str(bytes) => Some((Encoding::Str, bytes.into())),
-            Value::Packed(encoding, bytes) => Some((encoding, bytes.into())),
-            Value::Shared(_) | Value::Big(_) => None,
-        };
-        let object = self.shard.remove(self.db, place);
-        let content = match small {
-            Some((encoding, bytes)) => Owned::Small(encoding, bytes),
-            None => Owned::Object(object.expect("a value that is not small is an object")),
+        let (clock, deadline, small) =
+            (entry.spot.clock.get(), entry.deadline(), Owned::small(entry.value()));
+        let content = match self.shard.remove(self.db, place) {
+            Some(object) if self.shard.core.tracks(self.db, self.key) => {
+                let copy = object.clone();
+                self.retire(Some(object));
+                Owned::Object(copy)
+            }
+            Some(object) => Owned::Object(object),
+            None => small.expect("a value that is no object is small"),
         };
         Some(Taken { clock, deadline, content })
+    }
+
+    /// Disposes of the large value that the key has lost, if it had one.
+    #[inline]
+    fn retire(&mut self, object: Option<Box<Object>>) {
+        if let Some(object) = object {
+            self.shard.core.retire(self.db, self.key, object);
+        }
     }
 
     /// Drops a value that was taken, off the request path if it is large.
@@ -704,12 +734,15 @@ impl<'k> Edit<'_, 'k> {
         self.place.expect("only occupied keys are changed in place")
     }
 
-    /// The one place where a change is noticed.
-    fn mark(&mut self, existed: bool) {
+    /// The one place where a change is noticed. Call it before the change is made.
+    fn mark(&mut self) {
         self.shard.core.changes += 1;
         if !std::mem::replace(&mut self.noted, true) {
+            if self.shard.core.undo.is_some() {
+                self.shard.save(self.db, self.key, self.place);
+            }
             self.shard.core.note_change(self.db, self.key);
-            self.shard.core.touch(self.db, self.key, existed, By::Command);
+            self.shard.core.touch(self.db, self.key, self.place.is_some(), By::Command);
         }
     }
 }
@@ -727,10 +760,18 @@ impl Core {
         let Some(object) = object else { return };
         let least = if let Object::Str(_) = *object { Self::DROP_STRING_LATER } else { Self::DROP_LATER };
         if object.heap_bytes() >= least {
-            self.dropped.push(*object);
+            self.dropped.push(Dropped::Object(object));
+        }
+    }
+
+    /// Drops an undo journal: off the request path if that takes long.
+    pub(super) fn drop_journal_later(&mut self, journal: Journal<Object>) {
+        if journal.bytes() >= Self::DROP_LATER {
+            self.dropped.push(Dropped::Journal(journal));
         }
     }
 }
+
 /// A string as a part of the memory that it lies in, if little else is there.
 fn part_of(memory: &Bytes, value: &[&[u8]]) -> Option<Bytes> {
     let [value] = value else { return None };

@@ -101,7 +101,7 @@ impl<'s> Entry<'s> {
         }
     }
 
-    fn object(&self) -> Option<&'s Object> {
+    pub(super) fn object(&self) -> Option<&'s Object> {
         self.heap.object(&self.item)
     }
 

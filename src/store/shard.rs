@@ -32,6 +32,8 @@ use super::{
     slot_rules::ShardRules,
     throttle::Meter,
     transactions::Transactions,
+    trash::Dropped,
+    undo::Undo,
     value::Object,
     waiting::Waiting,
 };
@@ -130,7 +132,9 @@ pub struct Core {
     /// Fields of hashes that were removed because they had expired, since this was last set to zero.
     pub expired_fields: u32,
     /// Removed large values, which another thread is to drop.
-    pub(super) dropped: Vec<Object>,
+    pub(super) dropped: Vec<Dropped>,
+    /// The undo records, while changes are recorded.
+    pub(super) undo: Option<Undo>,
     /// Whether much of the memory for its entries may be unused.
     pub(super) is_wasteful: bool,
     /// Emptied tables, which another thread is to drop.
@@ -227,6 +231,7 @@ impl Shard {
             expired: 0,
             expired_fields: 0,
             dropped: Vec::new(),
+            undo: None,
             is_wasteful: false,
             cleared: Vec::new(),
         };
@@ -506,6 +511,7 @@ impl Shard {
     /// Empties a database, or all. Its content is dropped when the shard is [settled](super::Store::settle).
     /// Returns whether there were any keys.
     pub fn flush(&mut self, db: Option<u8>) -> bool {
+        debug_assert!(self.core.undo.is_none(), "a flush cannot be undone");
         if db.map_or_else(|| self.is_empty(), |db| self.len(db) == 0) {
             return false;
         }
@@ -522,6 +528,7 @@ impl Shard {
     /// Copies that are being made begin anew: their walk goes through the databases one by one, so it would miss what
     /// moves to one that it has passed.
     pub fn swap(&mut self, a: u8, b: u8) -> bool {
+        debug_assert!(self.core.undo.is_none(), "a swap cannot be undone");
         if a == b || self.len(a) + self.len(b) == 0 {
             return false;
         }

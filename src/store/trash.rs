@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use super::{Object, shard::Cleared};
+use super::{Object, shard::Cleared, undo::Journal};
 use crate::{
     env::blocking,
     runtime::{rest::rest_if_due, tasks},
@@ -13,14 +13,30 @@ use crate::{
 
 /// Removed data that takes time to drop.
 pub(super) enum Trash {
-    Objects(Vec<Object>),
+    Objects(Vec<Dropped>),
     Tables(Vec<Cleared>),
+}
+
+/// A large value that was removed, or the undo journal of one.
+#[derive(Debug)]
+pub(super) enum Dropped {
+    Object(Box<Object>),
+    Journal(Journal<Object>),
+}
+
+impl Dropped {
+    pub(super) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Object(object) => object.heap_bytes(),
+            Self::Journal(journal) => journal.bytes(),
+        }
+    }
 }
 
 impl Trash {
     fn bytes(&self) -> usize {
         match self {
-            Self::Objects(objects) => objects.iter().map(Object::heap_bytes).sum(),
+            Self::Objects(objects) => objects.iter().map(Dropped::heap_bytes).sum(),
             Self::Tables(tables) => tables.iter().map(|cleared| cleared.bytes).sum(),
         }
     }

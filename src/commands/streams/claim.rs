@@ -83,8 +83,7 @@ impl Claim<'_> {
         outcome.claimed.push(delivery);
         let created = change_group(edit, self.group, |group| {
             let (key, created) = group.find_or_create(self.consumer, self.now);
-            let consumer = group.consumer_mut(key);
-            (consumer.seen, consumer.active) = (self.now, Some(self.now));
+            group.set_times(key, self.now, Some(self.now));
             group.assign(id, key, delivery.time, delivery.count);
             created
         });
@@ -195,7 +194,7 @@ fn xclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let (last, read) = (group.last.max(options.last), group.read);
     let has_moved = last > group.last;
     if has_moved {
-        change_group(&mut edit, claim.group, |group| group.last = last);
+        change_group(&mut edit, claim.group, |group| group.set_position(last, read));
     }
     let mut outcome = Outcome::default();
     cx.out.array_of(|out| {

@@ -5,7 +5,10 @@ use ringfort_protocol::Args;
 use super::{WRITE, change, ids, stream_of};
 use crate::{
     commands::{Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec, Run, parse},
-    store::objects::stream::{Stream, StreamId},
+    store::{
+        Tracked,
+        objects::stream::{Stream, StreamId},
+    },
 };
 
 pub(super) const XDEL: Command = Command {
@@ -27,7 +30,7 @@ pub(super) const XDEL: Command = Command {
             cx.out.int(0);
             return Ok(Done::Unchanged);
         }
-        let delete = |stream: &mut Stream| ids.iter().filter(|id| stream.delete(**id)).count();
+        let delete = |stream: &mut Tracked<'_, Stream>| ids.iter().filter(|id| stream.delete(**id)).count();
         cx.out.count(change(&mut edit, delete).unwrap_or(0));
         Ok(Done::Changed)
     }),
@@ -76,12 +79,12 @@ fn xsetid(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         return Err(CommandError::other(text));
     }
     change(&mut edit, |stream| {
-        stream.last = last;
+        stream.set_last(last);
         if let Some(added) = added {
             stream.set_added(added);
         }
         if max_deleted != StreamId::MIN {
-            stream.max_deleted = max_deleted;
+            stream.set_max_deleted(max_deleted);
         }
     });
     cx.out.ok();

@@ -35,7 +35,7 @@ impl Reader<'_> {
     pub(super) fn deliver(self, edit: &mut Edit<'_, '_>, out: &mut Reply) -> bool {
         let key = edit.key();
         if self.min_idle.is_some() && self.group_of(edit).is_some_and(Group::lacks_claim_order) {
-            change_group(edit, self.group, Group::build_claim_order);
+            change_group(edit, self.group, |group| group.build_claim_order());
         }
         let Some((stream, group)) = self.find(edit) else { return false };
         let start = group.last.next().filter(|_| stream.top() > Some(group.last));
@@ -62,7 +62,7 @@ impl Reader<'_> {
         // NOACK does not apply to claimed entries.
         let pending = if self.no_ack { &given[..claimed.len()] } else { given.as_slice() };
         let is_new = self.give(edit, pending, !pending.is_empty());
-        change_group(edit, self.group, |group| (group.last, group.read) = (last, read));
+        change_group(edit, self.group, |group| group.set_position(last, read));
         if pending.is_empty() && is_new {
             self.log_consumer(edit);
         }
@@ -148,11 +148,8 @@ impl Reader<'_> {
     fn give(&self, edit: &mut Edit<'_, '_>, entries: &[Delivery], are_new: bool) -> bool {
         let created = change_group(edit, self.group, |group| {
             let (key, created) = group.find_or_create(self.consumer, self.now);
-            let consumer = group.consumer_mut(key);
-            consumer.seen = self.now;
-            if are_new {
-                consumer.active = Some(self.now);
-            }
+            let active = if are_new { Some(self.now) } else { group.consumer(key).active };
+            group.set_times(key, self.now, active);
             entries.iter().for_each(|entry| group.assign(entry.id, key, entry.time, entry.count));
             created
         });

@@ -48,7 +48,7 @@ const SETID: Command = Command {
             return Err(misuse(args, "XGROUP"));
         }
         let id = if args.at(4) == b"$" { last } else { ids::lenient(args.at(4), 0)? };
-        change_group(&mut edit, args.at(3), |group| (group.last, group.read) = (id, read));
+        change_group(&mut edit, args.at(3), |group| group.set_position(id, read));
         cx.out.ok();
         Ok(Done::Changed)
     }),
@@ -197,7 +197,7 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
 pub(super) fn note_request(edit: &mut Edit<'_, '_>, group: &[u8], consumer: &[u8], now: u64) -> bool {
     let known = edit.value().and_then(Stream::of).and_then(|stream| stream.group(group)?.find(consumer));
     if let Some(key) = known {
-        edit.uncounted(|edit| change_group(edit, group, |group| group.consumer_mut(key).seen = now));
+        edit.uncounted(|edit| change_group(edit, group, |group| group.set_seen(key, now)));
         return false;
     }
     let is_new = change_group(edit, group, |group| group.find_or_create(consumer, now)).is_some();

@@ -11,7 +11,7 @@ use super::{WRITE, change_groups, effects::CHUNK, ids, require_upgraded, stream_
 use crate::{
     commands::{Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec, Limits, Run, parse},
     store::{
-        Edit,
+        Edit, Tracked,
         objects::stream::{Idempotence, Retention, Stream, StreamId, content_id},
     },
 };
@@ -45,10 +45,10 @@ pub(super) static STATE: Command = Command {
     keys: XCFGSET.keys,
     run: Run::Data(|cx, args| {
         let retention = Retention { seconds: seconds(args.at(2))?, records: records(args.at(3))? };
-        let counters = (parse::positive(args.at(4))? as u64, parse::positive(args.at(5))? as u64);
+        let (added, duplicates) = (parse::positive(args.at(4))? as u64, parse::positive(args.at(5))? as u64);
         apply(cx, retention, |state| {
             state.set_retention(retention);
-            (state.added, state.duplicates) = counters;
+            state.set_counters(added, duplicates);
         })
     }),
     ..WRITE
@@ -64,7 +64,7 @@ pub(super) static RECORD: Command = Command {
         while let (Some(message), Some(id)) = (rest.next(), rest.next()) {
             records.push((message, ids::strict(id, 0)?));
         }
-        apply(cx, Retention::DEFAULT, |state| state.record(args.at(2), &records))
+        apply(cx, Retention::DEFAULT, |state| state.add_records(args.at(2), &records))
     }),
     ..WRITE
 };
@@ -220,13 +220,15 @@ pub(super) fn record(
         change(edit, limits.stream_idmp(), |_| ());
         log_state(edit);
     }
-    change(edit, limits.stream_idmp(), |state| state.record(producer, &[(message, id)]));
+    change(edit, limits.stream_idmp(), |state| state.add_records(producer, &[(message, id)]));
     edit.log(&[RECORD.name.as_bytes(), edit.key().bytes, producer, message, id.text().as_bytes()]);
 }
 
 /// Counts a duplicate, and logs that.
 pub(super) fn count_duplicate(edit: &mut Edit<'_, '_>) {
-    change(edit, Retention::DEFAULT, |state| state.duplicates = state.duplicates.saturating_add(1));
+    change(edit, Retention::DEFAULT, |state| {
+        state.set_counters(state.added, state.duplicates.saturating_add(1))
+    });
     log_state(edit);
 }
 
@@ -278,14 +280,18 @@ fn state_of<'e>(edit: &'e Edit<'_, '_>) -> Option<&'e Idempotence> {
 }
 
 /// Changes the state, which is created with `initial` if the stream has none. `None` if the key holds no stream.
-fn change(edit: &mut Edit<'_, '_>, initial: Retention, work: impl FnOnce(&mut Idempotence)) -> Option<()> {
-    change_groups(edit, |stream| work(stream.idempotence_or(initial)))
+fn change(
+    edit: &mut Edit<'_, '_>,
+    initial: Retention,
+    work: impl FnOnce(&mut Tracked<'_, Idempotence>),
+) -> Option<()> {
+    change_groups(edit, |stream| stream.change_idempotence(initial, work))
 }
 
 fn apply(
     cx: &mut Cx<'_>,
     initial: Retention,
-    work: impl FnOnce(&mut Idempotence),
+    work: impl FnOnce(&mut Tracked<'_, Idempotence>),
 ) -> Result<Done, CommandError> {
     change(&mut cx.db.edit(cx.keys[0]), initial, work).ok_or(CommandError::NoSuchKey)?;
     cx.out.ok();

@@ -37,7 +37,7 @@ use super::{Command, CommandError, Flags, Group, KeyFlags, Reply};
 use crate::{
     commands::Limits,
     store::{
-        Edit, Object, Value,
+        Edit, Tracked, Value,
         objects::stream::{self, BlockLimit, Entry, Stream, StreamId},
     },
 };
@@ -81,22 +81,18 @@ fn stream_of(value: Option<Value<'_>>) -> Result<Option<&Stream>, CommandError> 
 }
 
 /// Changes the stream of a key. `None` if the key does not hold one.
-fn change<R>(edit: &mut Edit<'_, '_>, change: impl FnOnce(&mut Stream) -> R) -> Option<R> {
+fn change<R>(edit: &mut Edit<'_, '_>, change: impl FnOnce(&mut Tracked<'_, Stream>) -> R) -> Option<R> {
     edit.value().and_then(Stream::of)?;
-    edit.object(|object| match object {
-        Object::Stream(stream) => Some(change(stream)),
-        _ => None,
-    })
+    edit.object(change)
 }
 
 /// Changes the consumer groups of a key's stream, which WATCH does not take for a change. `None` if the key does not
 /// hold a stream.
-fn change_groups<R>(edit: &mut Edit<'_, '_>, change: impl FnOnce(&mut Stream) -> R) -> Option<R> {
+fn change_groups<R>(
+    edit: &mut Edit<'_, '_>,
+    change: impl FnOnce(&mut Tracked<'_, Stream>) -> R,
+) -> Option<R> {
     edit.value().and_then(Stream::of)?;
-    let change = |object: &mut Object| match object {
-        Object::Stream(stream) => Some(change(stream)),
-        _ => None,
-    };
     edit.object_watched(change, |_| false)
 }
 
@@ -104,7 +100,7 @@ fn change_groups<R>(edit: &mut Edit<'_, '_>, change: impl FnOnce(&mut Stream) ->
 fn change_group<R>(
     edit: &mut Edit<'_, '_>,
     name: &[u8],
-    work: impl FnOnce(&mut stream::Group) -> R,
+    work: impl FnOnce(&mut Tracked<'_, stream::Group>) -> R,
 ) -> Option<R> {
     change_groups(edit, |stream| stream.change_group(name, work)).flatten()
 }

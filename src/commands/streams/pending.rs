@@ -5,7 +5,10 @@ use ringfort_protocol::Args;
 use super::{READ, SOURCE, WRITE, change_group, ids, no_group, stream_of, write_id};
 use crate::{
     commands::{Command, CommandError, Done, Flags, KeyFlags, KeySpec, Reply, Run, parse},
-    store::objects::stream::{Consumer, Group, Pending, StreamId},
+    store::{
+        Tracked,
+        objects::stream::{Consumer, Group, Pending, StreamId},
+    },
 };
 
 pub(super) const XACK: Command = Command {
@@ -27,7 +30,8 @@ pub(super) const XACK: Command = Command {
             cx.out.int(0);
             return Ok(Done::Unchanged);
         }
-        let acknowledge = |group: &mut Group| ids.iter().filter(|id| group.acknowledge(**id)).count();
+        let acknowledge =
+            |group: &mut Tracked<'_, Group>| ids.iter().filter(|id| group.acknowledge(**id)).count();
         cx.out.count(change_group(&mut edit, group, acknowledge).unwrap_or(0));
         Ok(Done::Changed)
     }),

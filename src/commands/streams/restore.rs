@@ -10,7 +10,10 @@ use ringfort_protocol::{Args, number::parse_i64};
 use super::{WRITE, change, change_group, effects, idempotence};
 use crate::{
     commands::{Command, CommandError, Cx, Done, KeyFlags, KeySpec, Run, parse, streams::ids},
-    store::objects::stream::{Group, Pending, Stream, StreamId},
+    store::{
+        Tracked,
+        objects::stream::{Group, Pending, Stream, StreamId},
+    },
 };
 
 /// The effects that clients cannot call.
@@ -34,8 +37,7 @@ pub(super) static CONSUMER: Command = Command {
         let (seen, active) = (time(args.at(4)).unwrap_or(0), time(args.at(5)));
         put(cx, args, |group| {
             let consumer = group.find_or_create(args.at(3), seen).0;
-            let consumer = group.consumer_mut(consumer);
-            (consumer.seen, consumer.active) = (seen, active);
+            group.set_times(consumer, seen, active);
         })
     }),
     ..WRITE
@@ -89,7 +91,7 @@ pub(super) static TRIMMED: Command = Command {
     keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::DELETE))],
     run: Run::Data(|cx, args| {
         let ids = args.slice(2..).iter().map(|id| ids::strict(id, 0)).collect::<Result<Vec<_>, _>>()?;
-        let remove = |stream: &mut Stream| ids.iter().for_each(|id| _ = stream.remove(*id));
+        let remove = |stream: &mut Tracked<'_, Stream>| ids.iter().for_each(|id| _ = stream.remove(*id));
         let changed = change(&mut cx.db.edit(cx.keys[0]), remove);
         cx.out.ok();
         Ok(if changed.is_some() { Done::Changed } else { Done::Unchanged })
@@ -101,7 +103,11 @@ fn time(text: &[u8]) -> Option<u64> {
     parse_i64(text).and_then(|time| u64::try_from(time).ok())
 }
 
-fn put(cx: &mut Cx<'_>, args: Args<'_>, work: impl FnOnce(&mut Group)) -> Result<Done, CommandError> {
+fn put(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    work: impl FnOnce(&mut Tracked<'_, Group>),
+) -> Result<Done, CommandError> {
     let mut edit = cx.db.edit(cx.keys[0]);
     change_group(&mut edit, args.at(2), work)
         .ok_or_else(|| super::no_group_of_key(args.at(1), args.at(2)))?;

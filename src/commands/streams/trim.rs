@@ -11,8 +11,8 @@ use super::{
 use crate::{
     commands::{Command, CommandError, Cx, Done, KeyFlags, KeySpec, Limits, Run, parse, streams::ids},
     store::{
-        Edit,
-        objects::stream::{Stream, StreamId, Trim},
+        Edit, Tracked,
+        objects::stream::{Stream, Trim},
     },
 };
 
@@ -38,7 +38,7 @@ pub(super) struct Trimming {
 }
 
 impl Trimming {
-    pub(super) fn apply(self, stream: &mut Stream) -> u64 {
+    pub(super) fn apply(self, stream: &mut Tracked<'_, Stream>) -> u64 {
         stream.trim(self.to, self.whole_blocks, self.most)
     }
 
@@ -62,12 +62,13 @@ impl Trimming {
         }
         if !plan.scattered.is_empty() {
             // Older nodes know only XDEL, which also raises the highest deleted id.
-            let (effect, remove): (&str, fn(&mut Stream, StreamId) -> bool) = if limits.upgrade.is_running() {
-                ("XDEL", Stream::delete)
-            } else {
-                (TRIMMED.name, Stream::remove)
-            };
-            change(edit, |stream| plan.scattered.iter().for_each(|id| _ = remove(stream, *id)));
+            let is_mixed = limits.upgrade.is_running();
+            change(edit, |stream| {
+                for id in &plan.scattered {
+                    _ = if is_mixed { stream.delete(*id) } else { stream.remove(*id) };
+                }
+            });
+            let effect = if is_mixed { "XDEL" } else { TRIMMED.name };
             effects::with_ids(edit, effect.as_bytes(), None, &plan.scattered);
         }
         plan.removed()

@@ -179,6 +179,14 @@ impl Copies {
         }
     }
 
+    /// Notes that a large value has the elements that it had, but perhaps in other nodes of memory. A reader that goes by
+    /// these nodes must not continue.
+    pub(super) fn note_rearranged(&mut self, db: u8, key: &[u8]) {
+        for left_out in self.0.iter_mut().filter_map(|copy| copy.left_out.as_mut()) {
+            left_out.sees(db, key);
+        }
+    }
+
     /// Passes a record to all copies that is about none of their keys.
     pub(super) fn pass_note(&mut self, record: &[u8]) {
         self.0.iter_mut().for_each(|copy| copy.add(record));

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use crate::store::{
-    Edit, Encoding, Object, Value,
+    Edit, Encoding, Object, Tracked, Value,
     objects::hash::{FieldExpiry, Hash},
     packed::{self, Encoded},
 };
@@ -36,11 +36,8 @@ fn small<'s>(entry: &'s Edit<'_, '_>) -> Option<&'s [u8]> {
 }
 
 /// Changes a large hash.
-fn large<R: Default>(entry: &mut Edit<'_, '_>, change: impl FnOnce(&mut Hash) -> R) -> R {
-    entry.object(|object| match object {
-        Object::Hash(hash) => change(hash),
-        _ => R::default(),
-    })
+fn large<R: Default>(entry: &mut Edit<'_, '_>, change: impl FnOnce(&mut Tracked<'_, Hash>) -> R) -> R {
+    entry.object(change).unwrap_or_default()
 }
 
 /// Sets fields in order. Makes the hash if there is none. Returns how many fields are new.
@@ -51,14 +48,14 @@ pub fn set<'t>(
     limits: &HashLimits,
 ) -> usize {
     let Some(run) = small(entry) else {
-        return large(entry, |hash| set_all(hash, pairs, lasts));
+        return large(entry, |hash| pairs.filter(|(field, value)| hash.set(field, value, lasts)).count());
     };
     let entries = limits.fields.min(MOST_ENTRIES);
     let long = |text: &[u8]| text.len() > limits.text;
     let dated = matches!(lasts, FieldExpiry::Until(_));
     if dated || pairs.len() > entries || pairs.clone().any(|(field, value)| long(field) || long(value)) {
         let mut hash = Hash::of(run, limits.seed);
-        let new = set_all(&mut hash, pairs, lasts);
+        let new = pairs.filter(|(field, value)| hash.set(field, value, lasts)).count();
         entry.promote(Object::Hash(hash));
         return new;
     }
@@ -118,14 +115,6 @@ fn set_small(entry: &mut Edit<'_, '_>, place: Place, fields: usize, (field, valu
     1
 }
 
-fn set_all<'t>(
-    hash: &mut Hash,
-    pairs: impl Iterator<Item = (&'t [u8], &'t [u8])>,
-    lasts: FieldExpiry,
-) -> usize {
-    pairs.filter(|(field, value)| hash.set(field, value, lasts)).count()
-}
-
 /// Sets or clears the deadline of a field that exists.
 pub fn set_deadline(entry: &mut Edit<'_, '_>, field: &[u8], deadline: Option<u64>, limits: &HashLimits) {
     if let Some(run) = small(entry) {
@@ -161,11 +150,10 @@ pub fn expire<'t>(entry: &mut Edit<'_, '_>, fields: impl Iterator<Item = &'t [u8
 /// Removes fields. Returns how many there were. A hash without fields is removed.
 pub fn remove<'t>(entry: &mut Edit<'_, '_>, fields: impl Iterator<Item = &'t [u8]>) -> usize {
     if small(entry).is_none() {
-        let change = |object: &mut Object| match object {
-            Object::Hash(hash) => (fields.filter(|field| hash.remove(field)).count(), hash.is_empty()),
-            _ => (0, false),
+        let change = |hash: &mut Tracked<'_, Hash>| {
+            (fields.filter(|field| hash.remove(field)).count(), hash.is_empty())
         };
-        let (removed, empty) = entry.object_watched(change, |(removed, _)| *removed > 0);
+        let (removed, empty) = entry.object_watched(change, |(removed, _)| *removed > 0).unwrap_or_default();
         if empty {
             entry.remove();
         }

@@ -3,7 +3,7 @@
 //! Callers have checked that the key holds a list. Only [`push`] also takes a vacant key.
 
 use crate::store::{
-    Edit, Encoding, Object, Value,
+    Edit, Encoding, Object, Tracked, Value,
     copy::Positional,
     objects::list::{self, End, List, NodeLimit},
     packed::{self, Encoded, HEAD},
@@ -27,11 +27,8 @@ fn run<'s>(entry: &'s Edit<'_, '_>) -> &'s [u8] {
 }
 
 /// Changes a large list.
-fn large<R: Default>(entry: &mut Edit<'_, '_>, change: impl FnOnce(&mut List) -> R) -> R {
-    entry.object(|object| match object {
-        Object::List(list) => change(list),
-        _ => R::default(),
-    })
+fn large<R: Default>(entry: &mut Edit<'_, '_>, change: impl FnOnce(&mut Tracked<'_, List>) -> R) -> R {
+    entry.object(change).unwrap_or_default()
 }
 
 /// Makes a small list a large one, and changes that.
@@ -53,7 +50,7 @@ pub fn push<'t>(
     }
     let Some((count, len)) = small(entry) else {
         return large(entry, |list| {
-            texts.for_each(|text| list.push(end, text, limit));
+            list.push(end, texts, limit);
             list.len()
         });
     };
@@ -97,7 +94,7 @@ pub fn remove(entry: &mut Edit<'_, '_>, from: usize, count: usize, limit: NodeLi
     entry.announce(|| Positional::Remove(from..from.saturating_add(count)));
     match small(entry) {
         None => {
-            large(entry, |list| list.remove(from, count));
+            large(entry, |list| list.remove(from, count, limit));
             settle(entry, limit);
         }
         Some((all, _)) if from == 0 && count >= all => {
@@ -165,11 +162,8 @@ pub fn remove_equal(
 ) -> usize {
     entry.announce(|| Positional::RemoveEqual(text, most, from));
     let Some((count, len)) = small(entry) else {
-        let change = |object: &mut Object| match object {
-            Object::List(list) => list.remove_equal(text, most, from, limit),
-            _ => 0,
-        };
-        let removed = entry.object_watched(change, |removed| *removed > 0);
+        let change = |list: &mut Tracked<'_, List>| list.remove_equal(text, most, from, limit);
+        let removed = entry.object_watched(change, |removed| *removed > 0).unwrap_or(0);
         if removed > 0 {
             settle(entry, limit);
         }

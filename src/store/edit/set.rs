@@ -4,7 +4,7 @@
 //! Callers have checked that the key holds a set or nothing.
 
 use crate::store::{
-    Edit, Encoding, Object, Value,
+    Edit, Encoding, Object, Tracked, Value,
     objects::{
         intset,
         set::{NewSet, Set, SetLimits, SetRef},
@@ -18,12 +18,8 @@ fn view<'s>(entry: &'s Edit<'_, '_>) -> Option<SetRef<'s>> {
 }
 
 /// Changes a large set. Returns how many members were added or removed.
-fn large(entry: &mut Edit<'_, '_>, change: impl FnOnce(&mut Set) -> usize) -> usize {
-    let change = |object: &mut Object| match object {
-        Object::Set(set) => change(set),
-        _ => 0,
-    };
-    entry.object_watched(change, |count| *count > 0)
+fn large(entry: &mut Edit<'_, '_>, change: impl FnOnce(&mut Tracked<'_, Set>) -> usize) -> usize {
+    entry.object_watched(change, |count| *count > 0).unwrap_or(0)
 }
 
 /// Adds members. Makes the set if there is none. Returns how many are new.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use ringfort_protocol::number::{self, DoubleText};
 
 use crate::store::{
-    Edit, Encoding, Object,
+    Edit, Encoding, Object, Tracked,
     copy::Positional,
     objects::zset::{ZSet, ZSetRef, compare, packed_score},
     packed::{self, Encoded},
@@ -148,11 +148,8 @@ fn unpack(bytes: &[u8], seed: u64) -> ZSet {
 }
 
 /// Changes the large form.
-fn large<R>(edit: &mut Edit<'_, '_>, change: impl FnOnce(&mut ZSet) -> R) -> Option<R> {
-    edit.object(|object| match object {
-        Object::ZSet(zset) => Some(change(zset)),
-        _ => None,
-    })
+fn large(edit: &mut Edit<'_, '_>, change: impl FnOnce(&mut Tracked<'_, ZSet>)) {
+    edit.object(change);
 }
 
 /// Removes a member, if the key holds a sorted set that has it. Returns whether it had.

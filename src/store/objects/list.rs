@@ -153,6 +153,21 @@ impl List {
         }
     }
 
+    /// The encoded elements that [`Self::remove`] would remove, one after the other.
+    pub fn encoded(&self, from: usize, count: usize) -> Vec<u8> {
+        let (mut elements, mut left) = (Vec::new(), count.min(self.len.saturating_sub(from)));
+        let (mut node, mut inside) = if left > 0 { self.locate(from) } else { (0, 0) };
+        while left > 0 {
+            let run = &self.nodes[node];
+            let taken = left.min(packed::count(run) - inside);
+            let is_whole = taken == packed::count(run);
+            let part = if is_whole { HEAD..run.len() } else { packed::range_of(run, inside, taken) };
+            elements.extend_from_slice(&run[part]);
+            (node, inside, left) = (node + 1, 0, left - taken);
+        }
+        elements
+    }
+
     /// Removes `count` elements from the one at `from` on, or as many as there are.
     pub fn remove(&mut self, from: usize, count: usize) {
         let mut left = count.min(self.len.saturating_sub(from));

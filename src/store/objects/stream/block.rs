@@ -189,6 +189,20 @@ impl Block {
         self.deleted += 1;
     }
 
+    /// Reverses [`Self::delete`].
+    pub(super) fn undelete(&mut self, at: Place) {
+        self.bytes[at.0] &= !(DELETED as u8);
+        self.live += 1;
+        self.deleted -= 1;
+    }
+
+    /// Reverses [`Self::push`]. The capacity stays.
+    pub(super) fn pop(&mut self) {
+        let last = self.entries(StreamId::MIN).next_back().expect("an entry was pushed").place;
+        self.bytes.truncate(last.0);
+        self.live -= 1;
+    }
+
     /// All entries, deleted ones too, from either end.
     pub fn entries(&self, first: StreamId) -> Entries<'_> {
         Entries { block: self, first, front: self.body as usize, back: self.bytes.len() }

@@ -26,6 +26,16 @@ impl ClaimOrder {
 
     pub(super) fn add_released(&mut self, id: StreamId) {
         let rank = self.released.last_key_value().map_or(0, |(rank, _)| rank + 1);
+        self.insert_released(id, rank);
+    }
+
+    /// The rank of a released entry. Ranks ascend in the order of release, and may have gaps.
+    pub(super) fn rank(&self, id: StreamId) -> Option<u64> {
+        self.ranks.get(&id).copied()
+    }
+
+    /// Adds a released entry with a rank that no other entry has.
+    pub(super) fn insert_released(&mut self, id: StreamId, rank: u64) {
         self.released.insert(rank, id);
         self.ranks.insert(id, rank);
     }

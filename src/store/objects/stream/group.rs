@@ -35,6 +35,14 @@ impl Pending {
     }
 }
 
+/// A pending entry in an undo record.
+pub(super) enum SavedPending {
+    /// It belongs to the consumer with this name.
+    Owned { owner: Arc<[u8]>, time: u64, count: u64 },
+    /// It has this rank among the released entries.
+    Released { rank: u64, count: u64 },
+}
+
 /// The owner of released entries.
 const NO_OWNER: ConsumerKey = ConsumerKey(u32::MAX);
 
@@ -57,6 +65,10 @@ impl Consumer {
     /// Its name.
     pub fn name(&self) -> &[u8] {
         &self.name
+    }
+
+    pub(super) fn shared_name(&self) -> Arc<[u8]> {
+        Arc::clone(&self.name)
     }
 
     /// The ids of its pending entries, in order.
@@ -212,6 +224,31 @@ impl Group {
         self.acknowledge(id);
         self.order_mut().add_released(id);
         self.pending.insert(id, Pending { consumer: NO_OWNER, time: 0, count });
+    }
+
+    /// The state of an entry for [`Self::restore_pending`]; `None` if it is not pending.
+    pub(super) fn saved_pending(&self, id: StreamId) -> Option<SavedPending> {
+        let Pending { consumer, time, count } = self.pending(id)?;
+        Some(match self.order.as_ref().and_then(|order| order.rank(id)) {
+            Some(rank) => SavedPending::Released { rank, count },
+            None => SavedPending::Owned { owner: self.consumer(consumer).shared_name(), time, count },
+        })
+    }
+
+    /// Gives an entry the state that it had.
+    pub(super) fn restore_pending(&mut self, id: StreamId, saved: Option<SavedPending>) {
+        self.acknowledge(id);
+        match saved {
+            Some(SavedPending::Owned { owner, time, count }) => {
+                let consumer = self.find(&owner).expect("a consumer is restored before its entries");
+                self.assign(id, consumer, time, count);
+            }
+            Some(SavedPending::Released { rank, count }) => {
+                self.order_mut().insert_released(id, rank);
+                self.pending.insert(id, Pending { consumer: NO_OWNER, time: 0, count });
+            }
+            None => {}
+        }
     }
 
     /// The number of released entries.

@@ -1,7 +1,7 @@
 //! The state of `XADD IDMP`: the recent messages of each producer, by which a retried XADD is recognized.
 //!
 //! A record maps a producer's idempotent id to the entry that it added. It expires a fixed duration after the time in
-//! that entry's id. Lookups ignore expired records, and [`Idempotence::expire`] frees them.
+//! that entry's id. Lookups ignore expired records, and later commands free them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,14 +84,18 @@ impl Producer {
     }
 
     fn insert(&mut self, message: &[u8], id: StreamId) {
-        if let Some((name, before)) = self.ids.remove_entry(message) {
-            self.name_bytes -= name.len();
-            self.by_age.remove(&(before, name));
-        }
+        self.remove(message);
         let name: Name = message.into();
         self.name_bytes += name.len();
         self.by_age.insert((id, Arc::clone(&name)));
         self.ids.insert(name, id);
+    }
+
+    fn remove(&mut self, message: &[u8]) {
+        if let Some((name, id)) = self.ids.remove_entry(message) {
+            self.name_bytes -= name.len();
+            self.by_age.remove(&(id, name));
+        }
     }
 
     fn remove_oldest(&mut self) {
@@ -116,13 +120,6 @@ impl Idempotence {
     /// The limits of the records.
     pub fn retention(&self) -> Retention {
         self.retention
-    }
-
-    /// Sets the limits. A change removes all records, as in Redis.
-    pub fn set_retention(&mut self, retention: Retention) {
-        if retention != self.retention {
-            *self = Self { added: self.added, duplicates: self.duplicates, ..Self::new(retention) };
-        }
     }
 
     /// The producers, in the order of their names.
@@ -159,12 +156,26 @@ impl Idempotence {
         self.expired_producers(now).next().is_some()
     }
 
-    /// Removes up to `most` expired records, oldest first.
-    pub fn expire(&mut self, now: u64, most: usize) {
-        for _ in 0..most {
-            let Some(name) = self.expired_producers(now).next().cloned() else { return };
-            self.change(&name, Producer::remove_oldest);
-        }
+    /// The producer and the message of the oldest record, if it has expired.
+    pub(super) fn oldest_expired(&self, now: u64) -> Option<(Name, Name)> {
+        let producer = self.expired_producers(now).next()?;
+        let (_, message) = self.producers.get(producer)?.by_age.first()?;
+        Some((Arc::clone(producer), Arc::clone(message)))
+    }
+
+    /// The message whose record [`Self::record`] removes to make room for this one.
+    pub(super) fn displaced_by(&self, producer: &[u8], message: &[u8]) -> Option<Name> {
+        let producer = self.producers.get(producer)?;
+        let is_full = producer.ids.len() >= self.retention.records && !producer.ids.contains_key(message);
+        producer.by_age.first().filter(|_| is_full).map(|(_, name)| Arc::clone(name))
+    }
+
+    /// Sets or removes one record, regardless of the limits. The counters stay.
+    pub(super) fn set_record(&mut self, producer: &[u8], message: &[u8], id: Option<StreamId>) {
+        self.change(producer, |producer| match id {
+            Some(id) => producer.insert(message, id),
+            None => producer.remove(message),
+        });
     }
 
     /// The numbers of producers and of records, without expired ones.

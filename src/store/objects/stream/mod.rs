@@ -11,6 +11,7 @@ pub mod group;
 mod id;
 mod idempotence;
 mod references;
+mod tracked;
 
 use std::collections::BTreeMap;
 
@@ -190,59 +191,15 @@ impl Stream {
         self.blocks.insert(first, block);
     }
 
-    /// Removes a block. Returns how many entries went with it.
-    fn remove_block(&mut self, first: StreamId) -> u64 {
-        let Some(block) = self.blocks.remove(&first) else { return 0 };
+    /// Removes a block with its entries.
+    fn take_block(&mut self, first: StreamId) -> Block {
+        let block = self.blocks.remove(&first).expect("the caller has found the block");
         self.bytes -= block.heap_bytes() + BLOCK_PLACE;
         self.len -= block.live();
-        block.live()
+        block
     }
 
-    /// Deletes an entry. Returns whether there was one.
-    pub fn delete(&mut self, id: StreamId) -> bool {
-        let existed = self.remove(id);
-        if existed {
-            self.max_deleted = self.max_deleted.max(id);
-        }
-        existed
-    }
-
-    /// Removes an entry as part of a trim, which does not raise [`Self::max_deleted`]. Returns whether there was one.
-    pub fn remove(&mut self, id: StreamId) -> bool {
-        let Some((&first, block)) = self.blocks.range_mut(..=id).next_back() else { return false };
-        let Some(entry) = block.entries(first).find(|entry| entry.id == id && !entry.is_deleted) else {
-            return false;
-        };
-        if block.live() == 1 {
-            self.remove_block(first);
-        } else {
-            let place = entry.place;
-            block.delete(place);
-            self.len -= 1;
-        }
-        if id == self.first {
-            self.find_first();
-        }
-        true
-    }
-
-    /// Removes up to `most` entries from the front; with `whole_blocks`, only whole blocks of them. Returns how many.
-    pub fn trim(&mut self, to: Trim, whole_blocks: bool, most: u64) -> u64 {
-        let mut removed = 0;
-        while let Some((first, whole)) = self.trimmed_next(to, most - removed) {
-            removed += match whole {
-                true => self.remove_block(first),
-                false if whole_blocks => break,
-                false => self.trim_block(first, to),
-            };
-        }
-        if removed > 0 {
-            self.find_first();
-        }
-        removed
-    }
-
-    /// Whether [`Stream::trim`] would remove anything.
+    /// Whether a trim would remove anything.
     pub fn trims(&self, to: Trim, whole_blocks: bool, most: u64) -> bool {
         self.trimmed_next(to, most).is_some_and(|(_, whole)| whole || !whole_blocks)
     }
@@ -256,23 +213,6 @@ impl Stream {
             Trim::Before(id) => (block.first_live(first) < Some(id), block.last_id(first) < id),
         };
         (some && block.live() <= most).then_some((first, whole))
-    }
-
-    /// Removes entries from the front of a block, and the block if none is left.
-    fn trim_block(&mut self, first: StreamId, to: Trim) -> u64 {
-        let Some(block) = self.blocks.get_mut(&first) else { return 0 };
-        let doomed = block.entries(first).filter(|entry| !entry.is_deleted);
-        let places: Vec<_> = match to {
-            Trim::Length(len) => doomed.take((self.len - len) as usize).map(|entry| entry.place).collect(),
-            Trim::Before(id) => doomed.take_while(|entry| entry.id < id).map(|entry| entry.place).collect(),
-        };
-        let removed = places.len() as u64;
-        if removed == block.live() {
-            return self.remove_block(first);
-        }
-        places.into_iter().for_each(|place| block.delete(place));
-        self.len -= removed;
-        removed
     }
 
     fn find_first(&mut self) {
@@ -328,16 +268,19 @@ impl Stream {
             return false;
         }
         group.read = group.read.map(|read| self.possibly_read(read));
-        self.bytes += group.heap_bytes() + name.len() + GROUP_PLACE;
-        self.groups.insert(name.into(), group);
+        self.insert_group(name, group);
         true
     }
 
-    /// Removes a group. Returns whether there was one.
-    pub fn remove_group(&mut self, name: &[u8]) -> bool {
-        let Some(group) = self.groups.remove(name) else { return false };
+    fn insert_group(&mut self, name: &[u8], group: Group) {
+        self.bytes += group.heap_bytes() + name.len() + GROUP_PLACE;
+        self.groups.insert(name.into(), group);
+    }
+
+    fn take_group(&mut self, name: &[u8]) -> Option<Group> {
+        let group = self.groups.remove(name)?;
         self.bytes -= group.heap_bytes() + name.len() + GROUP_PLACE;
-        true
+        Some(group)
     }
 
     /// Whether an entry may have been deleted between others.
