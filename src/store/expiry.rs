@@ -177,7 +177,8 @@ impl Sweep<Spot> for Expired<'_> {
         let entry = Entry::new(spot, self.heap);
         let mut soonest = entry.soonest();
         if soonest <= self.now && self.core.is_held(spot.hash()) {
-            // A key that a transaction holds stays as it is for now.
+            // A key that a transaction holds stays as it is for now. Its page stays due.
+            note.include(soonest);
             self.core.rounds.passed = self.core.rounds.passed.min(self.now + 1);
             return false;
         }
