@@ -247,6 +247,32 @@ mod tests {
     }
 
     #[test]
+    fn neither_a_copy_nor_the_log_has_anything_of_abandoned_commands() {
+        for seed in 0..4 {
+            let (mut dice, mut id, mut bench) = (Dice::new(seed), 2_000, Bench::new());
+            fill(&mut bench, &mut dice);
+            copy(&mut bench, |bench| {
+                let end = bench.shard().core.log.end();
+                bench.shard().core.log.begin_group();
+                let checkpoint = bench.shard().checkpoint();
+                let certain = ["lpop list 3", "zremrangebyrank zset 1 -2", "rename set list", "del stream"];
+                let certain = certain[dice.roll() as usize % 4].to_owned();
+                let commands: Vec<_> = (0..4).map(|_| command(&mut dice, &mut id)).chain([certain]).collect();
+                for command in commands.iter().filter(|command| *command != "flushdb") {
+                    bench.run(command);
+                }
+                bench.shard().rewind(checkpoint);
+                bench.shard().core.log.end_group();
+                assert_eq!(bench.shard().core.log.end(), end);
+                bench.run(&command(&mut dice, &mut id));
+            });
+            let mut replica = Bench::new();
+            replica.follow(&mut bench);
+            assert_eq!(digest(&replica.shard()), digest(&bench.shard()));
+        }
+    }
+
+    #[test]
     fn members_that_go_by_their_scores_go_from_a_copy_too() {
         let mut bench = Bench::new();
         (0..1_500).for_each(|number| drop(bench.run(&format!("zadd zset 5 {number:0>60}"))));

@@ -38,11 +38,6 @@ pub(super) type Guards<'a> = SmallVec<[MutexGuard<'a, Shard>; USUAL_SHARDS]>;
 const USUAL_CALLS: usize = 16;
 
 impl Moment {
-    /// For what chooses nothing.
-    pub(super) fn at(now: u64) -> Self {
-        Self::new(now, 0)
-    }
-
     pub(super) fn new(now: u64, seed: u64) -> Self {
         Self { now, seed, dice: Dice::new(seed), reached: None, are_effects: false }
     }
@@ -211,19 +206,16 @@ impl Router {
             }
             let mut moment = Moment::new(self.now.wall, seed);
             self.begin_run(request);
-            self.attempt = has_scripts.then(|| Box::new(Attempt { has_grown, ..Attempt::default() }));
             let mark = out.mark();
             let lookups = self.lookups.clone();
             let mut before = Begun::new();
             guards.iter_mut().for_each(|guard| begin(guard, &mut before));
-            if let Some(attempt) = &mut self.attempt {
-                attempt.begun = before;
-                before = Begun::new();
-            }
+            self.attempt = has_scripts
+                .then(|| Attempt::start(&mut guards, std::mem::take(&mut before), None, has_grown));
             self.run_all(&node, &mut guards, request, transaction, keys, &mut moment, out);
             let mut ended = None;
             if let Some(attempt) = self.attempt.take() {
-                ended = self.end_attempt(*attempt, &node, &mut guards, request, &mut before);
+                ended = self.end_attempt(*attempt, &mut guards, &mut before);
                 // What was taken back has not changed.
                 guards.iter_mut().for_each(|guard| guard.core.touched.get_mut().clear());
             }
@@ -245,10 +237,7 @@ impl Router {
                     has_grown = true;
                 }
                 Why::Unknown => return self.run_on_copies(request, id),
-                Why::TooLate => {
-                    self.note_habit(&transaction.calls, Habit::Wanders);
-                    return refuse(&TOO_LATE, out);
-                }
+                Why::TooLate => return refuse(&TOO_LATE, out),
                 Why::Elsewhere => {
                     self.note_habit(&transaction.calls, Habit::Wanders);
                     return self.run_on_copies(request, id);
@@ -382,9 +371,10 @@ impl Router {
         out: &mut Reply,
     ) {
         let Call { command, args, db } = *call;
-        if self.attempt.is_some()
+        if let Some(attempt) = &mut self.attempt
             && command.flags.has(Flags::WRITE)
-            && !self.save(node, guards, call, keys, moment.now)
+            && call.is_of_all()
+            && !attempt.make_final(guards)
         {
             return;
         }

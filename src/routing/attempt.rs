@@ -1,79 +1,67 @@
-//! Commands that run in place, and may have to begin anew: a script finds out only as it runs which keys it needs. What it
-//! has changed by then is taken back.
+//! One run of a script, or of a transaction with scripts, in place under the locks of its shards.
+//!
+//! A script finds out only while it runs which keys it needs and how long it takes, so it may have to restart elsewhere.
+//! Each locked shard therefore has a [`Checkpoint`]. If the run is abandoned, the shards are rewound before they are
+//! unlocked, and its invalidations are dropped. Only a flush or `SWAPDB` cannot be undone. These run on a worker, which has
+//! all shards and no time limit, and make the run *final*.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use ringfort_cluster::{Offset, ShardId};
 use smallvec::SmallVec;
 
-use super::{
-    Request, Router,
-    atomic::{Guards, Moment},
-    workers::Run as Running,
-};
+use super::{Router, atomic::Guards, workers::Run as Running};
 use crate::{
-    commands::{CommandError, Reply, generic::rename::put, transactions::request::Call},
+    commands::CommandError,
     node::Node,
-    store::{Key, Role, Shard, Taken, WatchMark},
+    pubsub::Change,
+    store::{Checkpoint, Role, Shard},
 };
-
-/// Values of up to this many bytes are saved before they are changed, whatever is known of the script.
-const SAVED_LIMIT: usize = 64 << 10;
-
-/// Values of more bytes than this are not copied on an event loop.
-const COPIED_LIMIT: usize = 1 << 20;
 
 pub(super) const TOO_LATE: CommandError = CommandError::other(
-    "ERR The script has changed a large value and then needed a key of another node that it has not declared; what it has \
-     written stays. From now on it runs on copies",
+    "ERR The script cannot restart after FLUSHALL, FLUSHDB or SWAPDB; what it has written stays",
 );
 
-/// Where the logs of shards ended before.
+/// The locked shards in ascending order, each with the end of its log before the commands ran.
 pub(super) type Begun = SmallVec<[(ShardId, Offset); 8]>;
 
-/// What is known of commands that may have to begin anew.
-#[derive(Debug, Default)]
+/// A run that may have to restart.
+#[derive(Debug)]
 pub(super) struct Attempt {
-    /// The locked shards, in ascending order, and where their logs ended.
-    pub(super) begun: Begun,
-    /// Values as they were, by database and hash.
-    pub(super) saved: BTreeMap<(u8, u32), SmallVec<[Saved; 1]>>,
-    /// How long it took to save large ones, in nanoseconds.
-    pub(super) saving: u64,
-    /// A value was changed that was not saved.
-    pub(super) is_final: bool,
-    /// Where a worker is told to end them; `None` on an event loop.
+    begun: Begun,
+    /// One for each locked shard, in ascending order; `None` once the run is final.
+    checkpoints: Option<SmallVec<[Checkpoint; 1]>>,
+    /// The changed keys, in the order of their first change, if any client tracks keys.
+    invalidations: Vec<Change>,
+    /// The members of `invalidations`, so that a key which changes often is kept once.
+    invalidated: BTreeSet<(Box<[u8]>, Option<u64>)>,
+    /// The handle by which a run on a worker is killed; `None` on an event loop.
     pub(super) running: Option<Arc<Running>>,
-    /// The scripts are known to need no other keys than those that they name.
-    pub(super) stays: bool,
-    /// They need more shards than those of the keys that they name.
+    /// Whether the run needs more shards than those of its declared keys.
     pub(super) has_grown: bool,
+    /// Why the run is abandoned, if it is.
     pub(super) why: Option<Why>,
 }
 
-/// A value, and what WATCH has left at its key.
-#[derive(Debug)]
-pub(super) struct Saved {
-    name: Box<[u8]>,
-    value: Option<Taken>,
-    mark: Option<WatchMark>,
-}
-
-/// Why commands must begin anew, or end.
+/// Why a run is abandoned.
 #[derive(Debug)]
 pub(super) enum Why {
-    /// They need these shards of this node, too.
+    /// It also needs these shards of this node.
     Needs(Vec<ShardId>),
-    /// They need keys that are not to be changed in place.
+    /// It needs keys that it cannot change in place.
     Elsewhere,
-    /// The same, when it is too late to begin anew.
+    /// It would have to restart, but is final.
     TooLate,
     /// This node does not know the script.
     Unknown,
-    /// A transaction holds a key that they need.
+    /// A transaction holds a key that it needs.
     Held,
-    /// They take too long for an event loop.
+    /// It must run on a worker.
     Long,
+    /// It ends with this error.
     Refused(CommandError),
 }
 
@@ -83,107 +71,85 @@ pub(super) fn begin(shard: &mut Shard, begun: &mut Begun) {
     shard.core.log.begin_group();
 }
 
-impl Router {
-    /// Locks one more shard for the commands that run. Returns whether it could be had.
-    pub(super) fn lock_more<'g>(&mut self, node: &'g Node, guards: &mut Guards<'g>, id: ShardId) -> bool {
-        // A worker has only what was lent to it.
-        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.running.is_none()) else {
+impl Attempt {
+    /// Starts a run on shards for which [`begin`] was called. [`Router::end_attempt`] must follow before they are unlocked.
+    pub(super) fn start(
+        guards: &mut Guards<'_>,
+        begun: Begun,
+        running: Option<Arc<Running>>,
+        has_grown: bool,
+    ) -> Box<Self> {
+        let checkpoints = Some(guards.iter_mut().map(|guard| guard.checkpoint()).collect());
+        let (invalidations, invalidated) = Default::default();
+        Box::new(Self { begun, checkpoints, invalidations, invalidated, running, has_grown, why: None })
+    }
+
+    /// Whether the run is on an event loop, so that it can restart on a worker.
+    pub(super) fn can_move(&self) -> bool {
+        self.running.is_none()
+    }
+
+    /// Prepares for a command that cannot be undone. Returns `false` if the run must restart on a worker for that.
+    pub(super) fn make_final(&mut self, guards: &mut Guards<'_>) -> bool {
+        let Some(running) = &self.running else {
+            self.why.get_or_insert(Why::Long);
             return false;
         };
-        // In no order: so nobody may be waited for.
+        running.is_final.store(true, Ordering::Relaxed);
+        self.checkpoints = None;
+        guards.iter_mut().for_each(|guard| guard.keep_changes());
+        true
+    }
+
+    /// Holds invalidations back until the run has finished.
+    pub(super) fn defer(&mut self, changes: impl Iterator<Item = Change>) {
+        let is_new = |change: &Change| self.invalidated.insert((change.key.clone(), change.writer));
+        self.invalidations.extend(changes.filter(is_new));
+    }
+}
+
+impl Router {
+    /// Locks one more shard for the current run. Returns `false` if that is not possible without waiting.
+    pub(super) fn lock_more<'g>(&mut self, node: &'g Node, guards: &mut Guards<'g>, id: ShardId) -> bool {
+        // A worker has only the shards that were lent to it.
+        let Some(Attempt { begun, checkpoints: Some(checkpoints), running: None, has_grown, .. }) =
+            self.attempt.as_deref_mut()
+        else {
+            return false;
+        };
+        // This lock is taken out of order, so waiting for it could deadlock.
         let Some(mut guard) = node.store.try_lock(id).filter(|guard| guard.core.role == Role::Primary) else {
             return false;
         };
         let at = guards.partition_point(|guard| guard.core.id < id);
-        let mut begun = Begun::new();
-        begin(&mut guard, &mut begun);
-        attempt.begun.insert_many(at, begun);
-        attempt.has_grown = true;
+        begin(&mut guard, begun);
+        begun[at..].rotate_right(1);
+        checkpoints.insert(at, guard.checkpoint());
         guards.insert(at, guard);
+        *has_grown = true;
         true
     }
 
-    /// Saves what a command with these keys is about to change. Returns whether it may be run.
-    pub(super) fn save(
-        &mut self,
-        node: &Node,
-        guards: &mut Guards<'_>,
-        call: &Call<'_>,
-        keys: &[Key<'_>],
-        now: u64,
-    ) -> bool {
-        let in_other = call.in_other_db().map(|(db, name)| (db, node.store.key(name)));
-        for (db, key) in keys.iter().map(|key| (call.db, *key)).chain(in_other) {
-            let Some(attempt) = self.attempt.as_ref() else { return true };
-            let alike = attempt.saved.get(&(db, key.hash));
-            if alike.is_some_and(|alike| alike.iter().any(|saved| *saved.name == *key.bytes)) {
-                continue;
-            }
-            let (stays, is_on_worker) = (attempt.stays, attempt.running.is_some());
-            let (mut moment, mut out) = (Moment::at(now), Reply::default());
-            let at = guards.binary_search_by_key(&node.store.shard_of(key.slot), |guard| guard.core.id);
-            let bytes = at.map_or(0, |at| guards[at].bytes_of(db, key));
-            let began = (bytes > SAVED_LIMIT).then(|| node.clock.boot());
-            if began.is_some() && (stays || (!is_on_worker && bytes > COPIED_LIMIT)) {
-                let Some(attempt) = &mut self.attempt else { return true };
-                if stays {
-                    attempt.make_final();
-                    continue;
-                }
-                attempt.why.get_or_insert(Why::Long);
-                return false;
-            }
-            let saved = self.with_locked(node, guards, db, true, &[key], &mut moment, &mut out, |cx| Saved {
-                name: key.bytes.into(),
-                value: cx.db.duplicate(key),
-                mark: cx.db.mark(key),
-            });
-            let Some(attempt) = &mut self.attempt else { return true };
-            attempt.saved.entry((db, key.hash)).or_default().push(saved);
-            attempt.saving += began.map_or(0, |began| node.clock.boot().saturating_sub(began));
-        }
-        if call.is_of_all()
-            && let Some(attempt) = &mut self.attempt
-        {
-            attempt.make_final();
-        }
-        true
-    }
-
-    /// Ends commands that may have to begin anew, and takes back what they have changed if so. Returns why.
+    /// Ends a run: keeps its changes, or undoes them if it was abandoned. Returns why it was, and fills `begun`.
     pub(super) fn end_attempt(
         &mut self,
         attempt: Attempt,
-        node: &Node,
         guards: &mut Guards<'_>,
-        request: &Request<'_>,
         begun: &mut Begun,
     ) -> Option<Why> {
-        let Attempt { begun: all, saved, is_final, why, .. } = attempt;
-        *begun = all;
-        let why = why?;
-        if is_final {
-            return Some(match why {
-                Why::Refused(error) => Why::Refused(error),
-                _ => Why::TooLate,
-            });
+        *begun = attempt.begun;
+        let why = match (attempt.why, attempt.checkpoints) {
+            (Some(why), Some(checkpoints)) => {
+                guards.iter_mut().zip(checkpoints).for_each(|(guard, checkpoint)| guard.rewind(checkpoint));
+                return Some(why);
+            }
+            (why @ (None | Some(Why::Refused(_))), _) => why,
+            (Some(_), None) => Some(Why::TooLate),
+        };
+        guards.iter_mut().for_each(|guard| guard.keep_changes());
+        if !attempt.invalidations.is_empty() {
+            self.invalidate(attempt.invalidations.into_iter());
         }
-        let mut moment = Moment::at(self.now.wall);
-        let saved =
-            saved.into_iter().flat_map(|((db, _), alike)| alike.into_iter().map(move |saved| (db, saved)));
-        for (db, Saved { name, value, mark }) in saved {
-            let key = node.store.key(&name);
-            let mut out = Reply::default();
-            self.with_locked(node, guards, db, request.silent, &[key], &mut moment, &mut out, |cx| {
-                let mut entry = cx.db.edit(key);
-                match value {
-                    Some(value) => put(&mut entry, value),
-                    None if entry.remove() => entry.log(&[b"DEL", key.bytes]),
-                    None => {}
-                }
-                cx.db.restore_mark(key, mark);
-            });
-        }
-        Some(why)
+        why
     }
 }

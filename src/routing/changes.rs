@@ -29,18 +29,15 @@ impl Router {
     /// Tells what a command has changed; without one, what the server has done by itself.
     pub(super) fn tell_changes(&mut self, command: Option<(&Command, Args<'_>)>, changes: &Changes) {
         if self.node.pubsub.any_tracks() {
-            let (bound, now) = (self.settings.output_limits.messages(), self.now.boot);
-            let Unannounced { changes: all, bytes } = &mut self.unannounced;
-            let first = all.len();
-            for (touched, _) in changes.iter().filter(|(touched, _)| touched.by != By::Miss) {
+            let writer = self.writer;
+            let changed = changes.iter().filter(|(touched, _)| touched.by != By::Miss).map(|(touched, _)| {
                 // A key that expires during a command is not that command's change.
-                let writer = self.writer.filter(|_| matches!(touched.by, By::Command | By::Event(_)));
-                *bytes += size_of::<Change>() + touched.name.len();
-                all.push(Change { key: touched.name[..].into(), writer });
-            }
-            self.node.pubsub.invalidate_reads(&all[first..], bound, now);
-            if *bytes > UNANNOUNCED_LIMIT {
-                self.announce_changes();
+                let writer = writer.filter(|_| matches!(touched.by, By::Command | By::Event(_)));
+                Change { key: touched.name[..].into(), writer }
+            });
+            match &mut self.attempt {
+                Some(attempt) => attempt.defer(changed),
+                None => self.invalidate(changed),
             }
         }
         if !self.settings.events.any() {
@@ -48,6 +45,18 @@ impl Router {
         }
         for (touched, event) in events(command, changes) {
             self.tell_event(touched.db, &touched.name, event);
+        }
+    }
+
+    /// Invalidates keys for the clients that have read them, and collects them for [`Self::announce_changes`].
+    pub(super) fn invalidate(&mut self, changes: impl Iterator<Item = Change>) {
+        let (bound, now) = (self.settings.output_limits.messages(), self.now.boot);
+        let Unannounced { changes: all, bytes } = &mut self.unannounced;
+        let first = all.len();
+        all.extend(changes.inspect(|change| *bytes += size_of::<Change>() + change.key.len()));
+        self.node.pubsub.invalidate_reads(&all[first..], bound, now);
+        if *bytes > UNANNOUNCED_LIMIT {
+            self.announce_changes();
         }
     }
 

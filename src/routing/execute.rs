@@ -442,7 +442,10 @@ impl Router {
                 Err(error) => return out.error(&error),
             };
             debug_assert!(done != Done::Changed, "a command without a key logs its own effects");
-            self.logged |= settle(&node, guard, before, written, &mut self.ready);
+            // A run that may restart is settled at its end: until then, its log may be truncated.
+            if self.attempt.is_none() {
+                self.logged |= settle(&node, guard, before, written, &mut self.ready);
+            }
             replies.push(part.into_bytes());
             weights.push(guard.len(request.db));
         }

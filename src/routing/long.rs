@@ -3,7 +3,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex},
 };
 
 use ringfort_cluster::ShardId;
@@ -41,7 +41,7 @@ struct Done {
     /// Keys that have changed, and that somebody waits for.
     ready: VecDeque<Ready>,
     logged: bool,
-    /// For how many nanoseconds it has run, without what it took to save values.
+    /// For how many nanoseconds it has run.
     took: u64,
     has_grown: bool,
     why: Option<Why>,
@@ -100,18 +100,17 @@ impl Router {
         if transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_))) {
             self.parking.workers.begin(&running);
             let (begun, running) = (std::mem::take(&mut begun), Some(Arc::clone(&running)));
-            self.attempt = Some(Box::new(Attempt { begun, running, ..Attempt::default() }));
+            self.attempt = Some(Attempt::start(&mut guards, begun, running, false));
         }
         let mut moment = Moment::new(now, seed);
         self.begin_run(&view);
         let (mut out, mut written) = (Reply::new(view.resp), LogPositions::new());
         self.run_all(&node, &mut guards, &view, &transaction, &keys, &mut moment, &mut out);
-        let mut took = node.clock.boot().saturating_sub(began);
+        let took = node.clock.boot().saturating_sub(began);
         let (mut has_grown, mut why) = (false, None);
         if let Some(attempt) = self.attempt.take() {
-            took = took.saturating_sub(attempt.saving);
             has_grown = attempt.has_grown;
-            why = self.end_attempt(*attempt, &node, &mut guards, &view, &mut begun);
+            why = self.end_attempt(*attempt, &mut guards, &mut begun);
             guards.iter_mut().for_each(|guard| guard.core.touched.get_mut().clear());
         }
         self.parking.workers.end(&running);
@@ -191,7 +190,8 @@ async fn run(steps: Steps, request: Arc<Owned>) -> Answer {
             Some(Why::Needs(needed)) => more.extend(needed),
             Some(Why::Held | Why::Long) => steps.turn().await,
             Some(Why::Refused(error)) => return error.into(),
-            Some(why @ (Why::TooLate | Why::Elsewhere | Why::Unknown)) => {
+            Some(Why::TooLate) => return TOO_LATE.into(),
+            Some(why @ (Why::Elsewhere | Why::Unknown)) => {
                 if !matches!(why, Why::Unknown) {
                     let note = move |router: &mut Router, _| {
                         router.note_habit(&transaction_of(&asked.as_request()).calls, Habit::Wanders);
@@ -199,7 +199,6 @@ async fn run(steps: Steps, request: Arc<Owned>) -> Answer {
                     steps.with(note).await;
                 }
                 return match request.command.run {
-                    _ if matches!(why, Why::TooLate) => TOO_LATE.into(),
                     Run::Atomic => transaction(steps, request).await,
                     _ => together(steps, request).await,
                 };
@@ -226,20 +225,5 @@ async fn until_served(steps: &Steps, request: &Arc<Owned>, ids: &[ShardId]) -> O
     match place {
         Place::Here | Place::Wait => None,
         Place::Peer(_) | Place::Several => Some(steps.run((**request).clone()).await),
-    }
-}
-
-impl Attempt {
-    /// Whether a worker may begin anew what an event loop has begun.
-    pub(super) fn can_move(&self) -> bool {
-        self.running.is_none() && !self.is_final
-    }
-
-    /// Notes that what was changed cannot be taken back.
-    pub(super) fn make_final(&mut self) {
-        self.is_final = true;
-        if let Some(running) = &self.running {
-            running.is_final.store(true, Ordering::Relaxed);
-        }
     }
 }

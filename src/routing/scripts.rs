@@ -48,14 +48,6 @@ pub(super) const INLINE_NS: u64 = 2_000_000;
 
 pub(super) const KILLED: CommandError = CommandError::other("ERR Script killed by user with SCRIPT KILL...");
 
-/// How much longer it may take if it has changed what cannot be taken back.
-const FINAL_NS: u64 = 1_000_000_000;
-
-const TOO_LONG: CommandError = CommandError::other(
-    "ERR The script has changed a large value and runs for too long; what it has written stays. From now on it runs beside \
-     the event loop",
-);
-
 /// How long a library may take while it is loaded, in nanoseconds.
 const LOADING_NS: u64 = 500_000_000;
 
@@ -370,9 +362,6 @@ impl Router {
         let mut scripts = self.scripts.take().unwrap_or_default();
         let name = name_of(call).unwrap_or_default();
         let stays = scripts.habits.get(name) == Some(Habit::Stays);
-        if let Some(attempt) = &mut self.attempt {
-            attempt.stays = stays;
-        }
         let (seed, db) = (moment.seed, call.db);
         let rights = self.rights(request.user);
         let calls = Calls { db, rules: script.rules, rights, has_written: false, now: moment.now };
@@ -426,7 +415,7 @@ impl InPlace<'_, '_> {
         let is_of_all = call.is_of_all();
         let is_on_loop = self.router.attempt.as_ref().is_some_and(|attempt| attempt.running.is_none());
         if is_of_all && is_on_loop && call.command.flags.has(Flags::WRITE) {
-            // It could not be taken back.
+            // A flush or a swap cannot be undone.
             return self.end(Why::Long);
         }
         let needed: ShardIds = match is_of_all {
@@ -493,13 +482,7 @@ impl Host for InPlace<'_, '_> {
         if let Some(running) = &attempt.running {
             return if running.must_end(self.node) { self.end(Why::Refused(KILLED)) } else { Ok(()) };
         }
-        let late = self.node.clock.boot().saturating_sub(self.until);
-        match attempt.is_final {
-            false if late > 0 => self.end(Why::Long),
-            // What cannot be taken back goes on for a while.
-            true if late > FINAL_NS => self.end(Why::Refused(TOO_LONG)),
-            _ => Ok(()),
-        }
+        if self.node.clock.boot() > self.until { self.end(Why::Long) } else { Ok(()) }
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {

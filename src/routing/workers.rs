@@ -43,7 +43,7 @@ impl Default for Workers {
 pub(super) struct Run {
     /// In which life of the node it began: another one may have its shards by now.
     pub(super) incarnation: u64,
-    /// What it has changed cannot be taken back.
+    /// It has flushed or swapped databases, which cannot be undone.
     pub(super) is_final: AtomicBool,
     /// Somebody wants it to end.
     pub(super) is_killed: AtomicBool,

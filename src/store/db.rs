@@ -38,7 +38,6 @@ use super::{
     trash::Dropped,
     undo::{Journal, Large, Tracked, track},
     value::{Encoding, INLINE_STRING, Kind, Object, Value},
-    waiting::Mark as WatchMark,
 };
 
 /// The locked shards of one command, in ascending order.
@@ -143,12 +142,6 @@ impl<'a> Db<'a> {
     pub fn copy(&self, key: Key<'_>) -> Option<Taken> {
         let entry = self.looked_up(key)?;
         self.access.touch(&entry.spot.clock);
-        self.duplicate(key)
-    }
-
-    /// The same, without marking the key as used or counting a look-up: for a value that may be put back.
-    pub fn duplicate(&self, key: Key<'_>) -> Option<Taken> {
-        let entry = self.entry(key)?;
         let content = match entry.value() {
             Value::Str(bytes) => Owned::Small(Encoding::Str, bytes.into()),
             Value::Packed(encoding, bytes) => Owned::Small(encoding, bytes.into()),
@@ -164,17 +157,6 @@ impl<'a> Db<'a> {
         let (db, index) = (self.number, self.locked.index(key.slot));
         let core = &mut self.locked.shards[index].core;
         (core.epoch, core.watch(db, key, exists, self.now))
-    }
-
-    /// What WATCH has left at a key.
-    pub fn mark(&self, key: Key<'_>) -> Option<WatchMark> {
-        self.shard(key).core.mark(self.number, key)
-    }
-
-    /// Gives a key back what WATCH had left there: it is as it was.
-    pub fn restore_mark(&mut self, key: Key<'_>, mark: Option<WatchMark>) {
-        let (db, index) = (self.number, self.locked.index(key.slot));
-        self.locked.shards[index].core.restore_mark(db, key, mark);
     }
 
     /// Whether a key has not changed since [`Db::watch`].

@@ -168,6 +168,20 @@ impl Log {
         self.group = Group::None;
     }
 
+    /// Removes the records of the current group, which began at `start`. No reader may have seen them.
+    pub(super) fn truncate(&mut self, start: Offset) {
+        assert!(start.0 <= self.end, "a group begins within the log");
+        while !self.last.bytes.is_empty() && self.last.begin >= start.0 {
+            self.taken -= self.last.taken();
+            self.last = self.older.pop_back().unwrap_or_default();
+        }
+        self.last.bytes.truncate(start.0.saturating_sub(self.last.begin) as usize);
+        (self.end, self.newest) = (start.0, self.newest.min(start.0));
+        if self.group == Group::Goes {
+            self.group = Group::Begins;
+        }
+    }
+
     /// Appends the effect that is made of `args`, in database `db`.
     pub fn append<'a>(&mut self, db: u8, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
         let len = RECORD_HEAD + command_len(args.clone());

@@ -8,6 +8,12 @@ use crate::commands::{find, transactions::request::Call};
 impl Cluster {
     /// Runs a script, with workers doing what they are given.
     fn eval(&mut self, node: usize, script: &str, keys: &[&str], rest: &[&str]) -> String {
+        self.begin_eval(node, script, keys, rest);
+        self.finish_eval(node)
+    }
+
+    /// Feeds a script to a node. Other nodes and workers do nothing yet.
+    fn begin_eval(&mut self, node: usize, script: &str, keys: &[&str], rest: &[&str]) {
         let count = keys.len().to_string();
         let mut words = vec!["eval", script, &count];
         words.extend(keys);
@@ -16,6 +22,9 @@ impl Cluster {
         encode_command(&mut bytes, words.into_iter());
         self.routers[node].turn();
         assert_eq!(self.sessions[node].receive(&bytes, &mut self.routers[node]), bytes.len());
+    }
+
+    fn finish_eval(&mut self, node: usize) -> String {
         loop {
             self.settle();
             let mut any = false;
@@ -77,6 +86,56 @@ fn keys_that_a_script_has_not_named_are_found() {
         }
         assert_eq!(cluster.under_way(), 0);
     }
+}
+
+#[test]
+fn a_script_that_has_changed_a_large_value_restarts_without_a_trace() {
+    let mut cluster = Cluster::new(2);
+    let (jobs, queue) = (key_of(0, 0), key_of(1, 0));
+    for job in 0..700 {
+        cluster.run(0, &format!("zadd {jobs} {job} {job:0>100}"));
+    }
+    let script = "if ARGV[1] == '' then return 0 end \
+                  return redis.call('rpush', ARGV[1], redis.call('zpopmin', KEYS[1])[1])";
+    assert_eq!(cluster.eval(0, script, &[&jobs], &[""]), ":0 ", "so far it keeps to its key");
+    let client = cluster.connect(0);
+    for command in ["hello 3", "client tracking on", &format!("zcard {jobs}")] {
+        assert!(!cluster.run(client, command).starts_with('-'), "{command}");
+    }
+    let node = Arc::clone(&cluster.routers[0].node);
+    let (shard, key) = (ringfort_cluster::ShardId(0), node.store.key(jobs.as_bytes()));
+    let mark = node.store.lock(shard).core.watch(0, key, true, 0);
+    let visible = || {
+        let shard = node.store.lock(shard);
+        let core = &shard.core;
+        (digest(&shard), core.log.end(), core.changes, core.is_unchanged(0, key, mark), node.pubsub.changes())
+    };
+    let before = visible();
+
+    cluster.begin_eval(0, script, &[&jobs], &[&queue]);
+    cluster.routers[0].announce_changes();
+    assert_eq!(visible(), before, "the run in place was abandoned");
+    assert_eq!(cluster.finish_eval(0), ":1 ");
+    assert_eq!(cluster.run(0, &format!("zcard {jobs}")), ":699 ");
+    assert_eq!(cluster.run(0, &format!("lpop {queue}")), format!("$100 {:0>100} ", 0));
+
+    let invalidated = node.pubsub.changes();
+    assert_eq!(cluster.eval(0, "return redis.call('del', KEYS[1])", &[&jobs], &[]), ":1 ");
+    cluster.routers[0].announce_changes();
+    assert!(node.pubsub.changes() > invalidated, "a run that finishes invalidates its keys");
+}
+
+#[test]
+fn a_transaction_with_a_flush_and_a_script_runs_on_a_worker() {
+    let mut cluster = Cluster::new(1);
+    let key = key_of(0, 0);
+    for command in [&format!("set {key} 5"), "multi", &format!("incr {key}"), "flushall"] {
+        cluster.run(0, command);
+    }
+    assert_eq!(cluster.eval(0, "return redis.call('incr', KEYS[1])", &[&key], &[]), "+QUEUED ");
+    assert_eq!(cluster.run(0, "exec"), "");
+    cluster.routers[0].retry_unrouted();
+    assert_eq!(cluster.finish_eval(0), "*3 :6 +OK :1 ");
 }
 
 #[test]

@@ -139,6 +139,13 @@ impl Copy {
     }
 }
 
+/// What commands can change of a [`struct@Copy`], saved at a [checkpoint](super::Checkpoint).
+#[derive(Debug)]
+pub(super) struct CopyState {
+    backlog: usize,
+    parts: Vec<Part>,
+}
+
 /// The copies of a shard that are being made.
 #[derive(Debug, Default)]
 pub struct Copies(pub Vec<Copy>);
@@ -159,6 +166,24 @@ impl Copies {
         for copy in &mut self.0 {
             copy.overrun = true;
             copy.backlog = Vec::new();
+        }
+    }
+
+    /// The state of each copy, for [`Self::rewind`].
+    pub(super) fn states(&self) -> Vec<CopyState> {
+        self.0
+            .iter()
+            .map(|copy| CopyState { backlog: copy.backlog.len(), parts: copy.parts.clone() })
+            .collect()
+    }
+
+    /// Removes the effects that were passed since [`Self::states`]. Two consequences of these effects stay, and only cost
+    /// time: a copy whose backlog was full restarts, and a value that was left out and read is copied after all.
+    pub(super) fn rewind(&mut self, states: Vec<CopyState>) {
+        assert_eq!(self.0.len(), states.len(), "commands neither start nor end copies");
+        for (copy, state) in self.0.iter_mut().zip(states) {
+            copy.backlog.truncate(state.backlog);
+            copy.parts = state.parts;
         }
     }
 

@@ -91,7 +91,7 @@ impl Sent {
 }
 
 /// A value that is copied in parts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Part {
     /// Its database.
     pub db: u8,

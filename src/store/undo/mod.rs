@@ -10,6 +10,7 @@
 //! Once a record holds the whole value, further changes of its key cost nothing. Records name keys by database and name,
 //! so they stay valid while other keys change and the heap is compacted.
 
+mod checkpoint;
 mod collections;
 mod journal;
 #[cfg(test)]
@@ -21,13 +22,14 @@ use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
 pub(super) use self::journal::{Journal, track};
-pub use self::{collections::Large, journal::Tracked};
+pub use self::{checkpoint::Checkpoint, collections::Large, journal::Tracked};
 use super::{
     db::Owned,
     heap::Content,
     key::Key,
     shard::{Core, Place, SPOT, Shard},
     value::Object,
+    waiting::Mark,
 };
 
 /// The journal of a value may take this many bytes more than twice the value. Beyond that, a copy of the original value
@@ -49,6 +51,8 @@ struct Record {
     slot: u16,
     clock: u32,
     deadline: Option<u64>,
+    /// Its WATCH mark, which only [`Shard::rewind`] restores.
+    mark: Option<Mark>,
     original: Original,
     /// The inverses of the changes that were made to a large value in place.
     journal: Journal<Object>,
@@ -148,7 +152,7 @@ impl Shard {
     }
 
     fn restore(&mut self, db: u8, hash: u32, record: Record) {
-        let Record { name, slot, clock, deadline, original, journal } = record;
+        let Record { name, slot, clock, deadline, original, journal, .. } = record;
         let key = Key { bytes: &name, hash, slot };
         if matches!(original, Original::InPlace(_) | Original::Saved(Owned::Object(_))) {
             self.core.copies.note_rearranged(db, &name);
@@ -200,6 +204,7 @@ impl Shard {
             slot: key.slot,
             clock: entry.map_or(0, |entry| entry.spot.clock.get()),
             deadline: entry.and_then(|entry| entry.deadline()),
+            mark: self.core.mark(db, key),
             original,
             journal: Journal::default(),
         };
