@@ -58,6 +58,7 @@ mod server;
 pub mod session;
 mod sets;
 pub mod shutdown;
+mod signals;
 mod slot_rule;
 mod snapshots;
 mod streams;
@@ -75,6 +76,7 @@ pub use self::{
     error::CommandError,
     keys::{Begin, Find, KeyFlags, KeySpec},
     reply::Reply,
+    signals::Signal,
     streams::{CHECK, extensions as stream_extensions, replayed as replayed_on_stream, unbalanced},
 };
 pub use crate::config::Limits;
@@ -109,6 +111,8 @@ pub struct Command {
     pub subcommands: &'static [Command],
     /// It may look at all elements of its keys: see [`Command::takes_long`].
     pub looks_at_all: bool,
+    /// Whether it signals other clients. [`families`] assigns it.
+    pub signal: Signal,
     /// The code that runs it.
     pub run: Run,
 }
@@ -129,6 +133,7 @@ impl Command {
         spread: Spread::Together,
         subcommands: &[],
         looks_at_all: false,
+        signal: Signal::No,
         run: Run::Container,
     };
 
@@ -561,7 +566,7 @@ fn numbered() -> Vec<Vec<Command>> {
     let mut number = |command: &Command| {
         last += 1;
         let looks_at_all = command.looks_at_all || long::LOOK_AT_ALL.contains(&command.name);
-        Command { number: last, looks_at_all, ..*command }
+        Command { number: last, looks_at_all, signal: Signal::of(command.name), ..*command }
     };
     let mut with_subcommands = |command: &Command| {
         let subcommands: Vec<_> = command.subcommands.iter().map(&mut number).collect();

@@ -61,7 +61,7 @@ pub enum Later {
         receipt: Receipt,
         /// The reply.
         reply: Vec<u8>,
-        /// The number of the client. It is closed if that takes too long.
+        /// The number of the client, which is closed if that takes too long; 0: there is none.
         client: u64,
     },
     /// Adds the keyspace of other nodes to the reply of INFO.

@@ -278,6 +278,17 @@ pub static DIRECTIVES: &[Directive] = &[
         aliases: &["lua-time-limit"],
         ..number!("busy-reply-threshold", integer, busy_reply_threshold, 0..=i64::MAX)
     },
+    Directive {
+        name: "strict-write-order",
+        aliases: &[],
+        when: When::Running,
+        scope: Scope::Cluster,
+        print: |settings| word(settings.strict_write_order),
+        parse: |settings, text| {
+            settings.strict_write_order = yes_or_no(text)?;
+            Ok(())
+        },
+    },
     number!("tcp-keepalive", integer, tcp_keepalive, 0..=MOST_KEEPALIVE),
     fixed!("tcp-backlog", "511").at(When::Never),
     Directive {

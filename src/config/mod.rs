@@ -149,6 +149,8 @@ pub struct Settings {
     /// Milliseconds that a command waits for keys which a script uses: Redis' `busy-reply-threshold`; 0: for as long as it
     /// waits for any shard.
     pub busy_reply_threshold: u64,
+    /// Whether all writes of a connection take effect in their order, also across shards.
+    pub strict_write_order: bool,
     /// When snapshots are saved.
     pub save: SavePoints,
     /// Whether writes are refused after a snapshot could not be saved.
@@ -263,6 +265,7 @@ impl Default for Settings {
             tcp_keepalive: 300,
             tracking_table_max_keys: 1_000_000,
             busy_reply_threshold: 5_000,
+            strict_write_order: false,
             save: SavePoints::default(),
             stop_writes_on_bgsave_error: false,
             snapshot_wait: 30,
@@ -414,7 +417,8 @@ impl Plan {
         if self.replicas.is_some() {
             return Err(Refused::bad("replicas", WAITS));
         }
-        if let Some(name) = self.of_cluster.keys().find(|name| name.starts_with("stream-idmp-")) {
+        let is_new = |name: &&String| name.starts_with("stream-idmp-") || *name == "strict-write-order";
+        if let Some(name) = self.of_cluster.keys().find(is_new) {
             return Err(Refused::bad(name, WAITS));
         }
         match self.of_cluster.get_key_value("maxmemory-clients") {

@@ -127,7 +127,7 @@ impl Connection {
         let went_on = session.may_go_on();
         session.complete(completion, router);
         let kept = !self.input.borrow().is_empty();
-        if (kept || !went_on) && session.may_go_on() {
+        if ((kept || !went_on) && session.may_go_on()) || session.may_release() {
             self.shared.signal.raise();
         }
     }
@@ -396,6 +396,18 @@ impl Connection {
         rests
     }
 
+    /// Starts the requests that have waited for earlier replies. Returns `false` if no reply has arrived for them.
+    fn release(&self, of: &Rc<EventLoop>) -> bool {
+        let is_due = self.session.borrow().may_release();
+        if is_due {
+            of.with_router(|router| {
+                router.keep_turn();
+                self.session.borrow_mut().release(router);
+            });
+        }
+        is_due
+    }
+
     /// Waits for the next event. Signals and unsent output come before new input, of which so many bytes are wanted.
     fn poll_event(
         &self,
@@ -507,6 +519,7 @@ pub(super) fn serve(
                     tokio::task::yield_now().await;
                 }
                 Event::Signal => {
+                    this.release(&of);
                     if this.may_run_kept() && this.run(&of, 0, &[]) {
                         tokio::task::yield_now().await;
                     }
@@ -525,6 +538,12 @@ pub(super) fn serve(
             }
             if this.is_over() {
                 break;
+            }
+        }
+        // A client may leave without its replies. Later commands than the deferred ones may have run, so these must, too.
+        while this.session.borrow().has_backlog() && !this.shared.is_killed() {
+            if !this.release(&of) {
+                poll_fn(|cx| this.shared.signal.poll(cx)).await;
             }
         }
         match this.shared.closed() {

@@ -213,6 +213,15 @@ impl Peers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt(Vec<(NodeId, Incarnation, u64)>);
 
+impl Receipt {
+    /// The part that one node has to receive.
+    #[must_use]
+    pub fn only_of(mut self, receiver: NodeId) -> Self {
+        self.0.retain(|(node, ..)| *node == receiver);
+        self
+    }
+}
+
 /// A request to another node.
 #[derive(Debug)]
 pub struct Batch {

@@ -287,6 +287,16 @@ impl PubSub {
         Some((Arc::clone(&tracker.mode), tracker.is_broken))
     }
 
+    /// Whether a change of one of these keys would cause an invalidation for a client.
+    pub fn is_tracked<'k>(&self, client: u64, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
+        let tracking = &lock(&self.tables).tracking;
+        let Some(Tracker { mode, .. }) = tracking.clients.get(&client) else { return false };
+        keys.any(|key| {
+            mode.prefixes.iter().any(|prefix| key.starts_with(prefix))
+                || tracking.readers.peek(key).is_some_and(|readers| readers.contains(&client))
+        })
+    }
+
     /// Whether clients of any node want to know of changes.
     pub fn any_tracks(&self) -> bool {
         self.trackers.load(Relaxed) > 0

@@ -171,6 +171,9 @@ impl Router {
         if args.at(0) == CALLER {
             return self.note_caller(conn, args);
         }
+        if args.at(0) == super::flush::FLUSH.name.as_bytes() {
+            return self.flush_for_peer(conn, asker, args);
+        }
         if request.id == frame::NO_REPLY
             && let Some(control) = Control::parse(args)
         {
@@ -212,7 +215,8 @@ impl Router {
                 let mut reply = commands::Reply::new(resp);
                 match self.execute(&view, &keys, None, &mut reply) {
                     Executed::Done(written) => {
-                        let bytes = reply.into_bytes();
+                        let mut bytes = reply.into_bytes();
+                        self.attach_report(&view, &mut bytes);
                         let answer = frame::Answer::Reply { written, bytes: &bytes };
                         frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
                         return self.note_served_now(conn, command, args);

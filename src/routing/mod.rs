@@ -21,6 +21,7 @@ mod callers;
 mod changes;
 mod clients;
 mod combine;
+mod conduct;
 mod coordinator;
 mod doubt;
 mod evicting;
@@ -28,6 +29,7 @@ mod execute;
 mod expiring;
 mod failures;
 mod first_key;
+mod flush;
 pub mod frame;
 mod functions;
 mod inbound;
@@ -90,6 +92,7 @@ pub use self::{
     batch::{Batch, Seen},
     blocking::Parking,
     execute::Executed,
+    flush::{Flush, Publisher},
     frame::LogPositions,
     link_control::says_stalled,
     peer::PeerQueue,
@@ -359,6 +362,8 @@ pub struct Router {
     pending: Table,
     /// What of each connection is under way for each shard.
     order: Order,
+    /// What this loop knows about scripts before they run.
+    conduct: conduct::Conduct,
     next_order: u64,
     /// How often the slot rules had changed when the order of requests was last looked at for that.
     slot_rule_changes: u64,
@@ -458,6 +463,7 @@ impl Router {
             evicting: Evicting::default(),
             pending: Table::default(),
             order: Order::default(),
+            conduct: conduct::Conduct::default(),
             next_order: 0,
             slot_rule_changes: 0,
             has_next_slot_rule: false,

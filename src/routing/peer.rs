@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     acl::UserId,
-    commands::{CommandError, Flags},
+    commands::{CommandError, Flags, Run},
     runtime::outgoing::Outgoing,
 };
 
@@ -347,8 +347,13 @@ impl Router {
                 }
                 self.tell_that_it_waits(asker, for_data, None);
             }
-            frame::Answer::Reply { written, bytes } => {
-                let reply = released::reply(pending.request.command, bytes).to_vec();
+            frame::Answer::Reply { written, mut bytes } => {
+                let command = pending.request.command;
+                if matches!(command.run, Run::Script(_)) {
+                    let request = Arc::clone(&pending.request);
+                    bytes = self.take_report(&request.as_request(), bytes);
+                }
+                let reply = released::reply(command, bytes).to_vec();
                 self.finish(id, Answer { reply, written, walked: None });
             }
             frame::Answer::NotPrimary(_) => self.hold(id),

@@ -451,7 +451,7 @@ impl Router {
 
     /// Passes a reply on to whoever asked. Of a large one, and of a long walk, a client's session learns what was asked.
     fn deliver(&mut self, asker: Asker, answer: Answer, request: Option<&Request<'_>>) {
-        let Answer { reply, written, walked } = answer;
+        let Answer { mut reply, written, walked } = answer;
         match asker {
             Asker::Client { conn, hole } => {
                 let is_large = self.settings.stands_out(Kind::LargeReply, reply.len() as u64);
@@ -460,6 +460,9 @@ impl Router {
                 self.completions.push(Completion { conn, hole, reply, written, asked, slow });
             }
             Asker::Peer { conn, id } => {
+                if let Some(request) = request {
+                    self.attach_report(request, &mut reply);
+                }
                 let mut frame = Vec::new();
                 let answer = frame::Answer::Reply { written, bytes: &reply };
                 frame::put_reply(&mut frame, &frame::PeerReply { id, answer });

@@ -181,12 +181,6 @@ impl Router {
         self.run_in_place(request, &Transaction { conditions: Vec::new(), calls: vec![call] }, keys, id, out)
     }
 
-    /// Whether a script is known to need more than the keys that it names, or much time.
-    pub fn may_wander(&mut self, request: &Request<'_>) -> bool {
-        let call = Call { command: request.command, args: request.args, db: request.db };
-        self.habit(&[call]).is_some_and(|habit| habit != Habit::Stays)
-    }
-
     /// What is known of the scripts among these commands: of those that wander, if there are any.
     pub(super) fn habit(&mut self, calls: &[Call<'_>]) -> Option<Habit> {
         let scripts = self.scripts.as_mut()?;

@@ -5,6 +5,9 @@
 //! else by a hole in its [`Output`] that the router fills later. It knows no socket and no clock.
 
 mod assembly;
+mod deliveries;
+mod footprint;
+mod order;
 mod output;
 mod queue;
 mod scripts;
@@ -20,23 +23,23 @@ use bytes::Bytes;
 use ringfort_protocol::{Args, Limits, Parsed, Parser, Resp, Span, reply};
 use smallvec::smallvec;
 
+use self::{deliveries::OwnWrite, order::Backlog, time_slice::TimeSlice, transaction::Transactions};
 pub use self::{
     output::{MEASURED_FROM, Output, Spare},
     writes::Writes,
 };
-use self::{time_slice::TimeSlice, transaction::Transactions};
 use crate::{
     acl::{Context, UserId},
     clients::{Client, Pause, PortKind, Replies, browsers::is_http, buffers::Usage},
     commands::{
-        self, Command, CommandError, Flags, Run, access,
+        self, Command, CommandError, Flags, Run, Signal, access,
         error::{is_error, is_refusal},
         reply::Mark,
         session::{Later, SessionHandler},
     },
     routing::{
-        Asker, Completion, ConnKey, Executed, Hole, Place, Request, Router, Seen, TraceLevel, WaitFor,
-        is_walk,
+        Asker, Completion, ConnKey, Executed, Hole, Place, Publisher, Request, Router, Seen, TraceLevel,
+        WaitFor, is_walk,
     },
     store::Key,
     telemetry::commandlog::{Kind, kept},
@@ -92,6 +95,10 @@ pub struct Session {
     awaits_receipt: bool,
     /// The next command waits until all replies are there.
     postponed: bool,
+    backlog: Backlog,
+    own_write: OwnWrite,
+    /// The node that published its last message, unless all nodes are known to have that.
+    publisher: Option<Publisher>,
     parser: Parser,
     /// The arguments so far of a command whose end has not come yet. Between commands, this has no memory.
     spans: Vec<Span>,
@@ -126,6 +133,9 @@ impl Session {
             blocked_on: None,
             awaits_receipt: false,
             postponed: false,
+            backlog: Backlog::default(),
+            own_write: OwnWrite::default(),
+            publisher: None,
             parser: Parser::new(),
             spans: Vec::new(),
             wanted: 0,
@@ -192,12 +202,28 @@ impl Session {
         }
         batch.clear();
         router.batch = batch;
+        if self.backlog.is_due() {
+            self.release_backlog(router);
+        }
         (router.client, router.writer) = (0, None);
         if !self.is_about_to_wait() {
             self.tell_last();
         }
         self.has_more = used < input.len();
         used
+    }
+
+    /// Whether a reply has arrived that [`Self::release`] has to follow.
+    pub fn may_release(&self) -> bool {
+        self.backlog.is_due() || self.own_write.is_due()
+    }
+
+    /// Starts the requests that have waited for earlier replies.
+    pub fn release(&mut self, router: &mut Router) {
+        router.client = self.client.shared.id;
+        self.release_backlog(router);
+        self.flush_invalidations(router);
+        (router.client, router.writer) = (0, None);
     }
 
     /// [`Self::receive`] for input of which a long value may keep the memory.
@@ -296,6 +322,8 @@ impl Session {
         let mut usage = Usage { requests: spans, allocated: spans, ..Usage::default() };
         self.output.measure(&mut usage);
         self.transactions.measure(&mut usage);
+        self.backlog.measure(&mut usage);
+        self.own_write.measure(&mut usage);
         if let Some(mailbox) = &self.client.mailbox {
             mailbox.measure(&mut usage);
         }
@@ -306,6 +334,7 @@ impl Session {
     pub fn drop_buffers(&mut self) {
         self.client.closing = true;
         self.output.withdraw();
+        (self.backlog, self.own_write) = Default::default();
         self.end_transaction();
     }
 
@@ -368,7 +397,9 @@ impl Session {
 
     /// A reply from elsewhere is there.
     pub fn complete(&mut self, completion: Completion, router: &mut Router) {
+        let Some(completion) = self.after_invalidations(completion, router) else { return };
         let Completion { hole, reply, written, asked, slow, .. } = completion;
+        self.backlog.note_reply();
         self.writes.note(&written);
         let Some(reply) = self.whole_reply(hole, reply, router) else { return };
         let (bytes, error) = (reply.len() as u64, is_error(&reply).then(|| reply.clone()));
@@ -423,6 +454,17 @@ impl Session {
             router.paused.push(self.key);
             return false;
         }
+        let mut invalidates = false;
+        if let Ok(command) = checked
+            && !self.queues(command)
+        {
+            self.postponed = self.needs_all_replies(command, seen.args, router);
+            if self.postponed || self.awaits_messages(command, seen.args, router) {
+                return false;
+            }
+            invalidates = self.may_invalidate_own_cache(command, seen.args, router);
+        }
+        let holes = self.output.holes();
         self.client.replies = match self.client.replies {
             Replies::SkipNext => Replies::Skip,
             Replies::Skip => Replies::On,
@@ -458,6 +500,9 @@ impl Session {
         let silenced = discard && self.client.replies == before;
         if silenced || (self.client.replies == Replies::Off && before != Replies::Off) {
             self.output.tail().rewind(mark);
+        }
+        if invalidates {
+            self.await_invalidations(self.output.holes() == holes, router);
         }
         true
     }
@@ -612,6 +657,9 @@ impl Session {
                 self.blocked_on = Some(hole);
                 router.wait_for_aof(Asker::Client { conn: self.key, hole }, millis);
             }
+            Run::Session(_)
+                if command.signal == Signal::Publish
+                    && self.defer_publish(command, args, seen.len, discard, router) => {}
             Run::Session(handler) => self.run_here(command, handler, args, discard, router),
             Run::Wait => self.wait(command, args, discard, router),
             Run::Transaction(step) => return self.transact(command, step, args, discard, router),
@@ -655,6 +703,19 @@ impl Session {
         }
     }
 
+    /// The request for a command on data.
+    fn data_request<'a>(&self, command: &'static Command, args: Args<'a>) -> Request<'a> {
+        let waits = command.waits(args);
+        // Changes wake waiting clients only at the primary, so no command waits at a replica.
+        let replica = self.client.readonly && command.flags.has(Flags::READONLY) && !waits;
+        let mut request = Request { replica, waits, ..self.request(command, args) };
+        if waits {
+            // By the time that there is data, the user may not be allowed to have it any more.
+            request.user = self.client.user.id;
+        }
+        request
+    }
+
     /// Runs a command where its keys are. Returns whether its time is measured elsewhere: on another node, or by the
     /// walk through all shards.
     fn run_on_data(
@@ -665,14 +726,7 @@ impl Session {
         router: &mut Router,
     ) -> bool {
         let args = seen.args;
-        let waits = command.waits(args);
-        // Changes wake waiting clients only at the primary, so no command waits at a replica.
-        let replica = self.client.readonly && command.flags.has(Flags::READONLY) && !waits;
-        let mut request = Request { replica, waits, ..self.request(command, args) };
-        if waits {
-            // By the time that there is data, the user may not be allowed to have it any more.
-            request.user = self.client.user.id;
-        }
+        let mut request = self.data_request(command, args);
         let keys = seen.key.map_or_else(|| router.keys(command, args), |key| smallvec![key]);
         if self.client.tracking.is_some() {
             self.note_reads(&[request], router);
@@ -686,7 +740,9 @@ impl Session {
         };
         let interest = matches!(command.run, Run::Script(_)).then(|| self.interest(router));
         let interest = interest.filter(|interest| interest.level != TraceLevel::Off);
-        if place == Place::Here && interest.is_none() {
+        let position = self.position(&request, &keys, router);
+        let is_deferred = self.must_defer(position, &keys, router);
+        if place == Place::Here && interest.is_none() && !is_deferred {
             let out = self.output.tail();
             match router.execute(&request, &keys, None, out) {
                 Executed::Done(written) => {
@@ -697,7 +753,7 @@ impl Session {
                 Executed::Waits => {}
             }
         }
-        let hole = self.output.leave_hole(discard, command, seen.len);
+        let hole = self.leave_ordered_hole(position, discard, command, seen.len);
         if let Some(interest) = interest {
             request.trace = interest.level;
             self.await_trace(hole, interest);
@@ -706,13 +762,17 @@ impl Session {
         // may overtake these.
         let finds_keys = match command.run {
             Run::External(_) | Run::EachShard(_) | Run::Scripts(_) | Run::Migrate => true,
-            Run::Script(_) => keys.is_empty() || router.may_wander(&request),
+            Run::Script(_) => self.is_barrier(command, args, router),
             _ => false,
         };
         if request.waits || finds_keys {
             self.blocked_on = Some(hole);
         }
-        router.submit(Asker::Client { conn: self.key, hole }, request, &keys, place);
+        if is_deferred {
+            self.defer(hole, position, &request, &keys, router);
+        } else {
+            router.submit(Asker::Client { conn: self.key, hole }, request, &keys, place);
+        }
         self.output.set_gathered(router.gathered(self.key));
         matches!(place, Place::Peer(_)) || is_walk(command)
     }

@@ -8,7 +8,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use ringfort_protocol::Resp;
 
-use super::window::{IN_FLIGHT_LIMIT, Window};
+use super::{
+    footprint::{Footprint, Kinds},
+    window::{IN_FLIGHT_LIMIT, Window},
+};
 use crate::{
     clients::{buffers::Usage, mailbox::Post},
     commands::{
@@ -108,11 +111,19 @@ pub struct Output {
     batch: u32,
     /// The batch of the first reply in `ready`, if that is known.
     ready_batch: Option<u32>,
+    /// Includes the kinds of all holes, and possibly those of holes that were filled.
+    unanswered_kinds: Kinds,
 }
 
 #[derive(Debug)]
 enum Part {
-    Hole { discard: bool, command: &'static Command, batch: u32, request: usize },
+    Hole {
+        discard: bool,
+        command: &'static Command,
+        batch: u32,
+        request: usize,
+        footprint: Option<Footprint>,
+    },
     Reply(Reply),
 }
 
@@ -218,13 +229,27 @@ impl Output {
     /// Leaves a hole for the reply to a command; with `discard`, nothing will be sent in its place. `request` is the
     /// size of the request that the router holds meanwhile, in bytes.
     pub fn leave_hole(&mut self, discard: bool, command: &'static Command, request: usize) -> Hole {
+        self.leave_hole_with(None, discard, command, request)
+    }
+
+    /// [`Self::leave_hole`] for a request that later ones may have to wait for.
+    pub(super) fn leave_hole_with(
+        &mut self,
+        footprint: Option<Footprint>,
+        discard: bool,
+        command: &'static Command,
+        request: usize,
+    ) -> Hole {
+        if let Some(footprint) = footprint {
+            self.unanswered_kinds = self.unanswered_kinds.with(footprint.kind);
+        }
         if let Some(Part::Reply(reply)) = self.waiting.back() {
             self.kept.add(reply);
         }
         if self.waiting.len() == PARTS_KEPT {
             self.waiting.reserve(PARTS_OF_BATCH - PARTS_KEPT);
         }
-        self.waiting.push_back(Part::Hole { discard, command, batch: self.batch, request });
+        self.waiting.push_back(Part::Hole { discard, command, batch: self.batch, request, footprint });
         self.window.start(request);
         Hole(self.first + self.waiting.len() as u64 - 1)
     }
@@ -235,7 +260,7 @@ impl Output {
         let index = hole.0.checked_sub(self.first)?;
         let parts = self.waiting.len();
         let part = self.waiting.get_mut(index as usize)?;
-        let Part::Hole { discard, command, batch, request } = *part else { return None };
+        let Part::Hole { discard, command, batch, request, .. } = *part else { return None };
         self.window.finish(request, reply.len());
         let mut reply = if discard { Vec::new() } else { reply };
         if reply.len() >= SHARE_FROM {
@@ -277,6 +302,7 @@ impl Output {
         }
         if self.waiting.is_empty() {
             self.waiting.shrink_to(PARTS_KEPT);
+            self.unanswered_kinds = Kinds::NONE;
         }
     }
 
@@ -339,6 +365,34 @@ impl Output {
         self.window.count()
     }
 
+    /// The holes that have a footprint, oldest first.
+    pub(super) fn footprints(&self) -> impl Iterator<Item = (Hole, Footprint)> {
+        self.waiting.iter().zip(self.first..).filter_map(|(part, number)| match part {
+            Part::Hole { footprint, .. } => Some((Hole(number), (*footprint)?)),
+            Part::Reply(_) => None,
+        })
+    }
+
+    /// The hole that was left last, unless it is filled.
+    pub(super) fn last_hole(&self) -> Option<(Hole, Option<Footprint>)> {
+        // One part takes all replies that follow it.
+        self.waiting.iter().enumerate().rev().take(2).find_map(|(index, part)| match part {
+            Part::Hole { footprint, .. } => Some((Hole(self.first + index as u64), *footprint)),
+            Part::Reply(_) => None,
+        })
+    }
+
+    /// A superset of the kinds of the [footprints](Self::footprints). It is empty if there is no hole.
+    #[inline]
+    pub(super) fn unanswered_kinds(&self) -> Kinds {
+        self.unanswered_kinds
+    }
+
+    /// Replaces [`Self::unanswered_kinds`] by the exact set.
+    pub(super) fn set_unanswered_kinds(&mut self, kinds: Kinds) {
+        self.unanswered_kinds = kinds;
+    }
+
     /// What can be sent now: the caller sends it and [takes it](Output::take_ready).
     pub fn ready(&self) -> &Reply {
         &self.ready
@@ -362,7 +416,7 @@ impl Output {
     pub fn withdraw(&mut self) {
         self.ready = Reply::new(self.ready.resp);
         self.first += self.waiting.len() as u64;
-        (self.waiting, self.window, self.kept) = Default::default();
+        (self.waiting, self.window, self.kept, self.unanswered_kinds) = Default::default();
     }
 
     /// Writes replies in this version from now on.

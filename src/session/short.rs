@@ -16,7 +16,7 @@ impl Session {
     pub(super) fn may_be_short(&self, router: &Router) -> bool {
         let client = &self.client;
         let is_plain = client.authenticated && client.replies == Replies::On && client.mailbox.is_none();
-        is_plain && !self.is_queueing() && router.is_undisturbed()
+        is_plain && !self.is_queueing() && self.backlog.is_empty() && router.is_undisturbed()
     }
 
     /// Whether the client's user may run a command of one key. Others are checked on the general path.
@@ -29,6 +29,9 @@ impl Session {
     pub(super) fn run_short(&mut self, seen: &Seen<'_>, router: &mut Router) -> bool {
         let Some(command) = seen.command else { return false };
         if self.client.is_limited && !self.may_run_short(command, seen) {
+            return false;
+        }
+        if self.may_have_to_wait(command, router) {
             return false;
         }
         let out = self.output.tail();

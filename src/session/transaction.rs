@@ -100,6 +100,11 @@ impl Session {
         self.transactions.0.as_ref()?.queue.as_ref().map(Queue::db)
     }
 
+    /// The commands that are queued.
+    pub(super) fn queued_calls(&self) -> impl Iterator<Item = Call<'_>> {
+        self.transactions.0.iter().filter_map(|state| state.queue.as_ref()).flat_map(Queue::calls)
+    }
+
     /// Whether a command is queued now.
     pub(super) fn queues(&self, command: &'static Command) -> bool {
         let is_step = matches!(command.run, Run::Transaction(step) if step != Step::Unwatch);

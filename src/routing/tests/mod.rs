@@ -261,6 +261,7 @@ impl Cluster {
         for completion in std::mem::take(&mut self.routers[node].completions) {
             let session = &mut self.sessions[completion.conn as usize - 1];
             session.complete(completion, &mut self.routers[node]);
+            session.release(&mut self.routers[node]);
         }
         for completion in self.routers[node].take_peer_completions() {
             self.answer(node, completion.conn, &completion.frame);

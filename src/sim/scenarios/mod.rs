@@ -10,6 +10,7 @@ mod liveness;
 mod membership;
 mod messages;
 mod names;
+mod order;
 mod replacement;
 mod stops;
 mod transactions;

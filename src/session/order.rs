@@ -1,0 +1,274 @@
+//! Keeps the order of a connection's commands across shards, by the rules in [`footprint`](super::footprint).
+//!
+//! A command that has to wait for earlier ones is held back in one of two ways:
+//!
+//! - A *deferred* command has its hole in the output and waits in the [`Backlog`]. The session goes on with later
+//!   commands, and defers those for the same shards too.
+//! - A *postponed* command stays in the input until all earlier ones are answered. This is for commands whose shards are
+//!   not known in advance, and for those that block.
+//!
+//! A command waits only for earlier ones, so there is no deadlock. The router sees it only once it is released, so its
+//! time limits start then. The [window](super::window) limits the backlog like any other requests in flight.
+
+use std::collections::{HashSet, VecDeque};
+
+use ringfort_cluster::ShardId;
+use ringfort_protocol::{Args, OwnedArgs};
+use rustc_hash::FxBuildHasher;
+use smallvec::SmallVec;
+
+use super::{
+    Session,
+    footprint::{Footprint, Kind, Kinds, Oldest},
+};
+use crate::{
+    clients::{PortKind, buffers::Usage},
+    commands::{Command, Reply, Run, Signal, Spread, transactions::request::Call},
+    routing::{Asker, Hole, LogPositions, Request, Router, TraceLevel},
+    store::{Key, allocated},
+};
+
+/// The deferred commands of a connection. It has no memory while there are none.
+#[derive(Debug, Default)]
+pub(super) struct Backlog(Option<Box<Queue>>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// Oldest first; never empty.
+    commands: VecDeque<Deferred>,
+    /// The shards of all commands.
+    shards: HashSet<ShardId, FxBuildHasher>,
+    /// The memory of their arguments.
+    bytes: usize,
+    /// How often the slot rule had changed when the first command was deferred.
+    slot_rule_changes: u64,
+    /// A command was added or a reply has arrived since the last release.
+    is_due: bool,
+}
+
+#[derive(Debug)]
+struct Deferred {
+    hole: Hole,
+    command: &'static Command,
+    args: OwnedArgs,
+    trace: TraceLevel,
+    shards: SmallVec<[ShardId; 2]>,
+    position: Position,
+}
+
+/// Where a command stands in the order of its connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Position {
+    /// `None` if no command has to wait for it.
+    footprint: Option<Footprint>,
+    awaits: Kinds,
+}
+
+impl Backlog {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether a command may be ready for its release.
+    pub(super) fn is_due(&self) -> bool {
+        self.0.as_ref().is_some_and(|queue| queue.is_due)
+    }
+
+    /// Notes that an earlier request was answered.
+    pub(super) fn note_reply(&mut self) {
+        if let Some(queue) = &mut self.0 {
+            queue.is_due = true;
+        }
+    }
+
+    /// Adds the memory of the commands to `usage`. The window counts them as requests already.
+    pub(super) fn measure(&self, usage: &mut Usage) {
+        if let Some(queue) = &self.0 {
+            usage.allocated += queue.bytes + queue.commands.capacity() * size_of::<Deferred>();
+        }
+    }
+}
+
+impl Session {
+    /// Whether a command has to be postponed until all earlier ones are answered.
+    pub(super) fn needs_all_replies(
+        &self,
+        command: &'static Command,
+        args: Args<'_>,
+        router: &mut Router,
+    ) -> bool {
+        if self.output.holes() == 0 || self.client.door == PortKind::Cluster {
+            return false;
+        }
+        let can_be_deferred = match command.run {
+            Run::Script(_) if self.is_barrier(command, args, router) => return true,
+            Run::Script(_) => true,
+            Run::Data(_) | Run::Blocking(_) => {
+                !command.keys.is_empty() && command.spread != Spread::Cursor && !command.waits(args)
+            }
+            _ => command.signal == Signal::Publish,
+        };
+        if !can_be_deferred {
+            return !self.backlog.is_empty() || self.may_have_to_wait(command, router);
+        }
+        // Under another slot rule, the same key may be in another shard than the backlog has noted.
+        let queue = self.backlog.0.as_ref();
+        queue.is_some_and(|queue| queue.slot_rule_changes != router.node.store.slot_rule_changes())
+    }
+
+    /// Whether a script may use any key, so that it must not overlap with other commands of its connection.
+    pub(super) fn is_barrier(&self, command: &'static Command, args: Args<'_>, router: &mut Router) -> bool {
+        command.names(args).next().is_none() || router.may_stray(&Call { command, args, db: self.client.db })
+    }
+
+    /// Whether an unanswered request may be of a kind that a command, which is no script, waits for.
+    #[inline]
+    pub(super) fn may_have_to_wait(&self, command: &Command, router: &Router) -> bool {
+        let (unanswered, is_strict) = (self.output.unanswered_kinds(), router.settings.strict_write_order);
+        unanswered != Kinds::NONE
+            && (command.signal != Signal::No || is_strict)
+            && Kind::of(command).is_some_and(|kind| kind.awaits(is_strict).intersects(unanswered))
+    }
+
+    /// The position of the next request, which has these keys.
+    pub(super) fn position(&self, request: &Request<'_>, keys: &[Key<'_>], router: &mut Router) -> Position {
+        let Request { command, args, db, .. } = *request;
+        let Some(mut kind) = Kind::of(command).filter(|_| self.client.door == PortKind::Client) else {
+            return Position::default();
+        };
+        let mut shards = keys.iter().map(|key| router.node.store.shard_of(key.slot));
+        let shard = shards.next().filter(|first| shards.all(|shard| shard == *first));
+        // As a plain write, the EXPIRE of each ZADD and EXPIRE would hold the next pair back for a round trip.
+        if command.signal == Signal::Upkeep
+            && let Some((_, Some(last))) = self.output.last_hole()
+            && last.shard == shard
+        {
+            kind = last.kind;
+        }
+        let is_strict = router.settings.strict_write_order
+            || kind == Kind::Script
+                && command.signal == Signal::No
+                && self.output.holes() > 0
+                && router.node.pubsub.has_audience()
+                && router.may_publish(&Call { command, args, db });
+        Position { footprint: Some(Footprint { kind, shard }), awaits: kind.awaits(is_strict) }
+    }
+
+    /// Whether the next request has to be deferred. If it turns out to wait only for its own shard, it is released at the
+    /// end of the input.
+    pub(super) fn must_defer(&self, position: Position, keys: &[Key<'_>], router: &Router) -> bool {
+        position.awaits.intersects(self.output.unanswered_kinds())
+            || self.backlog.0.as_ref().is_some_and(|queue| {
+                keys.iter().any(|key| queue.shards.contains(&router.node.store.shard_of(key.slot)))
+            })
+    }
+
+    /// Leaves a hole that later requests can wait for.
+    pub(super) fn leave_ordered_hole(
+        &mut self,
+        position: Position,
+        discard: bool,
+        command: &'static Command,
+        bytes: usize,
+    ) -> Hole {
+        self.output.leave_hole_with(position.footprint, discard, command, bytes)
+    }
+
+    /// Adds a request to the backlog.
+    pub(super) fn defer(
+        &mut self,
+        hole: Hole,
+        position: Position,
+        request: &Request<'_>,
+        keys: &[Key<'_>],
+        router: &Router,
+    ) {
+        let store = &router.node.store;
+        let queue = self.backlog.0.get_or_insert_with(|| {
+            Box::new(Queue { slot_rule_changes: store.slot_rule_changes(), ..Queue::default() })
+        });
+        let mut shards: SmallVec<[ShardId; 2]> = keys.iter().map(|key| store.shard_of(key.slot)).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        let (command, args, trace) = (request.command, OwnedArgs::from(request.args), request.trace);
+        queue.shards.extend(&shards);
+        queue.bytes += allocated(args.capacity());
+        queue.is_due = true;
+        queue.commands.push_back(Deferred { hole, command, args, trace, shards, position });
+    }
+
+    /// Defers PUBLISH if it has to wait. Returns whether it has.
+    pub(super) fn defer_publish(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        bytes: usize,
+        discard: bool,
+        router: &mut Router,
+    ) -> bool {
+        // This includes a deferred PUBLISH that has nothing left to wait for, and is about to be released.
+        if self.output.unanswered_kinds() == Kinds::NONE {
+            return false;
+        }
+        let request = self.request(command, args);
+        let position = self.position(&request, &[], router);
+        let hole = self.leave_ordered_hole(position, discard, command, bytes);
+        self.defer(hole, position, &request, &[], router);
+        true
+    }
+
+    /// Whether the connection has accepted commands that it has not started yet.
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+            && self.output.holes() > 0
+            && !ringfort_cluster::host::mistake("drop_backlog")
+    }
+
+    /// Starts the deferred commands that have nothing left to wait for.
+    pub(super) fn release_backlog(&mut self, router: &mut Router) {
+        let Some(mut queue) = self.backlog.0.take_if(|queue| queue.is_due) else { return };
+        if self.output.holes() == 0 {
+            // The output was withdrawn, and the connection is being closed.
+            return;
+        }
+        let oldest = Oldest::of(self.output.footprints());
+        self.output.set_unanswered_kinds(oldest.kinds());
+        let Queue { commands, shards, bytes, is_due, .. } = &mut *queue;
+        *is_due = false;
+        shards.clear();
+        commands.retain(|deferred| {
+            let Position { footprint, awaits } = deferred.position;
+            let waits = deferred.shards.iter().any(|shard| shards.contains(shard))
+                || oldest.has_before(deferred.hole, awaits, footprint.and_then(|footprint| footprint.shard));
+            if waits {
+                shards.extend(&deferred.shards);
+            } else {
+                *bytes -= allocated(deferred.args.capacity());
+                self.start(deferred, router);
+            }
+            waits
+        });
+        self.output.set_gathered(router.gathered(self.key));
+        self.backlog.0 = (!queue.commands.is_empty()).then_some(queue);
+    }
+
+    /// Starts a deferred command. The connection is as it was, because commands that change it wait for the backlog.
+    fn start(&mut self, deferred: &Deferred, router: &mut Router) {
+        let (command, args) = (deferred.command, deferred.args.as_args());
+        let asker = Asker::Client { conn: self.key, hole: deferred.hole };
+        if let Run::Session(handler) = command.run {
+            let mut out = Reply::new(self.output.ready().resp);
+            let later = router.run_session(command, handler, args, &mut self.client, &mut out);
+            debug_assert!(later.is_none(), "PUBLISH replies at once");
+            return router.complete(asker, out.into_bytes(), LogPositions::new());
+        }
+        let request = Request { trace: deferred.trace, ..self.data_request(command, args) };
+        let keys = router.keys(command, args);
+        let no_loop = self.client.tracking.as_ref().is_some_and(|mode| mode.no_loop);
+        router.writer = no_loop.then_some(self.client.shared.id);
+        match self.place(&request, &keys, &keys, router) {
+            Ok(place) => router.submit(asker, request, &keys, place),
+            Err(error) => router.fail(asker, &error),
+        }
+    }
+}
