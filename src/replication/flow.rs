@@ -21,6 +21,10 @@ use crate::{
 /// The most that a full sync may save up of its share of the link, in bytes.
 const SYNC_CREDIT: u64 = 16 << 20;
 
+/// Bytes of writes that may always follow the last step of a full sync. Without them, a few small writes would wait whenever
+/// the window shrinks below the steps in transit, which does not make the link any faster.
+const BEHIND_SYNC: u64 = 16 << 10;
+
 /// The flow control of one link.
 pub(super) struct Flow {
     node: Arc<Node>,
@@ -33,6 +37,8 @@ pub(super) struct Flow {
     released: u64,
     /// Bytes that a full sync may send ahead of waiting writes: half of those that writes have sent.
     sync_credit: u64,
+    /// Where the last step of a full sync ends in the stream; `None` until the step was put on the link.
+    sync_end: Option<u64>,
 }
 
 impl Flow {
@@ -40,7 +46,7 @@ impl Flow {
         let throttle =
             node.store.throttles.open(replica, node.store.shards(), window::FIRST, window::PATIENCE_NS);
         let window = Window::new(node.clock.boot());
-        Self { node, replica, throttle, window, counted: 0, released: 0, sync_credit: 0 }
+        Self { node, replica, throttle, window, counted: 0, released: 0, sync_credit: 0, sync_end: Some(0) }
     }
 
     /// Subjects a shard to the throttle. Its log is sent from offset `from` on.
@@ -67,6 +73,7 @@ impl Flow {
     pub(super) fn note_sync(&mut self, core: &mut Core, bytes: u64) {
         self.released += core.release_throttle(self.replica, bytes / 2);
         self.sync_credit = self.sync_credit.saturating_sub(bytes);
+        self.sync_end = None;
     }
 
     /// Stops counting the writes so far against a shard's full sync, which is complete or waits for memory.
@@ -112,7 +119,10 @@ impl Flow {
         let change = in_transit.cast_signed() - before.cast_signed();
         self.window.update(self.throttle.outstanding().saturating_add_signed(change), now);
         let was_closed = self.throttle.is_closed();
-        self.throttle.adjust(change, self.window.limit());
+        let sync_ahead = self.sync_end.get_or_insert(sent).saturating_sub(sent - in_transit);
+        let is_exempt = sync_ahead > 0 && !ringfort_cluster::host::mistake("throttle_behind_sync");
+        let least = if is_exempt { sync_ahead + BEHIND_SYNC } else { 0 };
+        self.throttle.adjust(change, self.window.limit().max(least));
         if self.throttle.is_closed() != throttles.may_apply() {
             throttles.review(now);
         }

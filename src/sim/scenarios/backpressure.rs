@@ -279,6 +279,31 @@ fn a_replica_keeps_its_old_copy_during_a_full_sync() {
 }
 
 #[test]
+fn a_full_sync_does_not_throttle_a_light_writer() {
+    sim::assert_catches("throttle_behind_sync", async || {
+        let cluster = Cluster::of(3, &SMALL_LOGS).await;
+        let keys = begin_full_sync(&cluster).await;
+        let is_on_the_same_link = |key: &str| {
+            cluster.primary_of(key) == Some(PRIMARY)
+                && cluster.replicas_of(key) == cluster.replicas_of(&keys[0])
+                && cluster.shard_of(key) != cluster.shard_of(&keys[0])
+        };
+        let (key, mut client) =
+            (cluster.find_key("light", is_on_the_same_link), cluster.connect(PRIMARY).await);
+        let throttled = metric(&cluster, "throttled_writes_total").await;
+        // The window shrinks below the bytes in transit whenever the link slows down.
+        for bandwidth in [MB / 2, 2 * MB, MB / 2] {
+            limit_links(&cluster, bandwidth);
+            for _ in 0..40 {
+                assert_eq!(client.call(&["SET", &key, "1"]).await, "OK");
+                sim::sleep(3).await;
+            }
+        }
+        assert_eq!(metric(&cluster, "throttled_writes_total").await, throttled);
+    });
+}
+
+#[test]
 fn an_event_says_that_the_old_copy_had_to_go() {
     sim::run(1, async || {
         let cluster = Cluster::of(3, &["--maxmemory", "5000000"]).await;
