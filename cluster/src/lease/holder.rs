@@ -30,6 +30,11 @@ pub const STARVED_LEASES: u32 = 4;
 /// long for a lease would keep its shards without serving them.
 const LATE_LEASES: u32 = 2;
 
+/// For this many leases after such a promise, the node does not acknowledge the timely promises of other voters either.
+/// They are too few for a lease, but may be enough to prevent a quorum for its death. A voter that is not acknowledged
+/// answers every two leases.
+const SILENT_LEASES: u32 = 3;
+
 /// The lease of one incarnation.
 pub struct Holder {
     me: Member,
@@ -43,8 +48,8 @@ pub struct Holder {
     started: BootTime,
     /// When the lease was last long enough to reach the answers to the next beat.
     renewed: BootTime,
-    /// Whether a late promise was left unacknowledged since then.
-    lags: bool,
+    /// When a late promise was last left unacknowledged, if that happened since then.
+    lagged: Option<BootTime>,
     healthy: bool,
     over: bool,
 }
@@ -73,7 +78,7 @@ impl Holder {
             until: BootTime::NEVER,
             started: now,
             renewed: now,
-            lags: false,
+            lagged: None,
             healthy: true,
             over: false,
         }
@@ -169,8 +174,10 @@ impl Holder {
         // A member that has stalled sends a burst of late answers, which says nothing about this node.
         if peer.late_since.is_some_and(|since| now.since(since.max(self.renewed)) >= self.lease * LATE_LEASES)
         {
-            self.lags = true;
-        } else {
+            self.lagged = Some(now);
+        } else if from == self.me.node
+            || self.lagged.is_none_or(|lagged| now.since(lagged) >= self.lease * SILENT_LEASES)
+        {
             peer.heard = peer.heard.max(answer.counter);
         }
         match answer.reply {
@@ -181,13 +188,13 @@ impl Holder {
         let until = |node: NodeId| self.peers.get(&node).map_or(BootTime::NEVER, |peer| peer.until);
         self.until = self.until.max(self.voters.majority_until(until));
         if is_timely(self.until) {
-            (self.renewed, self.lags) = (now, false);
+            (self.renewed, self.lagged) = (now, None);
         }
     }
 
     /// Whether promises keep arriving too late for a lease without gaps.
     pub fn lags(&self) -> bool {
-        self.lags
+        self.lagged.is_some()
     }
 
     /// The node may serve while its clock shows less than this.
