@@ -43,6 +43,10 @@ pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
     let healthy: Vec<usize> = run.members().into_iter().filter(is_healthy).collect();
     for node in &healthy {
         let Some(voters) = operator::voters(run, *node).await else { return };
+        // A single voter cannot tell which side of a TCP cut has the clients, so each node keeps its shards.
+        if voters.len() < 3 && faults.iter().any(|fault| fault.kind == Kind::CutTcp) {
+            return;
+        }
         if 2 * voters.iter().filter(|voter| healthy.contains(voter)).count() <= voters.len() {
             return;
         }

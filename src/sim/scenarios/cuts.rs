@@ -208,3 +208,22 @@ fn a_node_that_keeps_pausing_gets_primaries_back_only_after_a_quiet_time() {
         sim::until(1_500, "a graceful restart has no quiet time", has_shards).await;
     });
 }
+
+#[test]
+fn two_nodes_without_tcp_each_serve_their_own_shards() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(2, &[]).await;
+        let before = cluster.topology();
+        cluster.cut(0, 1, Traffic::Tcp);
+        sim::sleep(4_000).await;
+        for node in cluster.nodes() {
+            let key = cluster.find_key("own", |key| cluster.primary_of(key) == Some(node));
+            assert_eq!(cluster.connect(node).await.call(&["SET", &key, "value"]).await, "OK");
+        }
+        assert!(
+            before.shards.iter().zip(&cluster.topology().shards).all(|(old, new)| old.primary == new.primary)
+        );
+        cluster.heal();
+        assert_served(&cluster, &[0, 1], true).await;
+    });
+}

@@ -24,7 +24,18 @@ fn a_node_that_was_declared_dead_does_not_repeat_a_message() {
         let member = cluster.state(1).unwrap().member();
         sim::until(2_000, "the publisher's node is dead", async || !cluster.topology().is_alive(member))
             .await;
-        // The acknowledgement is not retransmitted either.
+        // Without a lease for a second, the node gives up the request. It would send the message again in a new one.
+        sim::sleep(1_500).await;
+        // The node gets its next incarnation before it hears from the subscriber's node again.
+        cluster.heal();
+        cluster.cut(1, 2, Traffic::Tcp);
+        let is_back = async || {
+            cluster
+                .state(1)
+                .is_some_and(|node| node.member() != member && node.topology.load().is_alive(node.member()))
+        };
+        sim::until(2_000, "the publisher's node is back", is_back).await;
+        sim::sleep(20).await;
         tcp::reset(1, 2);
         cluster.heal();
         cluster.settle().await;
