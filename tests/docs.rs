@@ -56,6 +56,7 @@ fn guarantee(command: &Command) -> &'static str {
         _ if matches!(command.run, Run::Session(_) | Run::Control | Run::Wait | Run::Container) => "",
         _ if command.keys.iter().any(|keys| keys.flags.has(KeyFlags::NOT_KEY)) => SCANNED,
         _ if matches!(command.run, Run::Migrate) => "key by key; a key that changes meanwhile is sent again",
+        _ if matches!(command.run, Run::Script(_)) => "atomic",
         _ if is_single(command) => "one key: atomic",
         Spread::Together if command.keys.is_empty() => "",
         Spread::InTurn => "tries the keys in turn; takes from one key, atomically",

@@ -69,6 +69,20 @@ pub fn events<'c>(command: Option<(&Command, Args<'_>)>, changes: &'c Changes) -
     all
 }
 
+/// The channels and the texts of the messages that announce an event, if its class is among those that are published.
+pub fn announcements(
+    classes: Classes,
+    db: u8,
+    key: &[u8],
+    (class, name): Event,
+) -> impl Iterator<Item = (Vec<u8>, &[u8])> {
+    let by_key = (classes.has(class) && classes.has(Classes::KEYSPACE))
+        .then(|| ([format!("__keyspace@{db}__:").as_bytes(), key].concat(), name.as_bytes()));
+    let by_event = (classes.has(class) && classes.has(Classes::KEYEVENT))
+        .then(|| (format!("__keyevent@{db}__:{name}").into_bytes(), key));
+    by_key.into_iter().chain(by_event)
+}
+
 /// Commands that remove a key before they give it another value, so that it counts as new.
 const REPLACES: [&str; 4] = ["copy", "rename", "renamenx", "restore"];
 

@@ -66,6 +66,14 @@ impl Command {
         bytes > factor * LONG_BYTES && self.is_long(args)
     }
 
+    /// Whether it only searches its value, or returns a range that is usually short. That is faster than a transfer of the value.
+    pub fn only_searches(&self) -> bool {
+        let name = self.name;
+        matches!(name, "bitcount" | "bitpos" | "linsert" | "lpos" | "lrem" | "xrange" | "xrevrange")
+            || name.starts_with("zrange") && name != "zrangestore"
+            || name.starts_with("zrevrange")
+    }
+
     /// Whether it looks at most elements of its keys.
     fn is_long(&self, args: Args<'_>) -> bool {
         let bound = |at: usize| args.get(at).and_then(|arg| parse::integer(arg).ok());

@@ -381,8 +381,8 @@ bits! {
 /// simply locked together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spread {
-    /// The node that received the command fetches copies of the keys' values and runs the command on them. The changes
-    /// become a transaction, if all values are still those that were fetched.
+    /// The node that received the command runs it on copies or excerpts of the values. A write locks its keys, and its
+    /// effects become a transaction.
     Together,
     /// Each key is tried where it lives, one after the other, until one has data.
     InTurn,

@@ -17,6 +17,7 @@ use ringfort_cluster::{Epoch, Offset, ShardId};
 
 use super::{Why, stream::Stream, translate::Translator};
 use crate::{
+    commands::transactions::shard as transactions,
     node::Node,
     replication::{
         apply::Applier,
@@ -161,7 +162,7 @@ impl Shards {
             }
             (Kind::Records, State::Following) if feeds && offset == shard.offset => {
                 shard.offset = Offset(offset.0 + bytes.len() as u64);
-                self.translator.records(bytes, &mut self.stream)?;
+                self.translator.records(message.shard, bytes, &mut self.stream)?;
             }
             // The primary's log does not have what comes next, or the outlet has more than the new primary.
             (Kind::Copy | Kind::Follow, State::Following) => return Err(Why::Lost),
@@ -174,10 +175,13 @@ impl Shards {
     }
 
     /// Passes a copy on to the file, and what the file cannot hold to the stream.
-    fn take_copy(&mut self, copy: Box<Shard>) -> Result<(), Why> {
+    fn take_copy(&mut self, mut copy: Box<Shard>) -> Result<(), Why> {
         let mut done = Ok(());
         let start = Position { slot: copy.slots().start, db: 0, hash: 0 };
         if self.wants_writes {
+            // A transaction may have staged a part of a value before the copy ended.
+            let notes = copy.core.transactions.as_deref_mut().map(transactions::records).unwrap_or_default();
+            self.translator.records(copy.core.id, &notes, &mut self.stream)?;
             copy.walk_for_copy(start, usize::MAX, |db, key, value, _| {
                 if done.is_ok() {
                     done = self.translator.remainder(db, key, value, &mut self.stream);

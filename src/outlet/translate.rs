@@ -10,13 +10,14 @@
 //! | `stream.trimmed` | `XDEL` |
 //! | `stream.released` | a script that runs `XNACK`, or else gives the entry to a consumer with an empty name |
 //! | `stream.idmp`, `stream.idmp.record` | a script that runs `XCFGSET` or `XIDMPRECORD` if the server knows it |
-//! | notes on transactions | nothing |
+//! | `transaction.install` | the commands that were staged for the key |
+//! | other notes on transactions | nothing |
 //!
 //! A flush or a swap of databases is about all keys of one shard. No command of Redis can say that, so the server has to
 //! begin anew. So it has when the slot rule changes: a key may then be in another shard than before, and the order of writes
 //! in different shards is not known.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use ringfort_cluster::{SLOTS, ShardId};
 use ringfort_protocol::{Args, Span};
@@ -26,7 +27,7 @@ use super::{
     stream::{Group, Stream},
 };
 use crate::{
-    commands::{rebuild, stream_extensions},
+    commands::{rebuild, resolve_effect, stream_extensions},
     node::Node,
     replication::apply::{Applier, parse},
     scripting::Libraries,
@@ -64,15 +65,27 @@ pub(super) struct Translator {
     group: Group,
     /// A shard for all keys, in which payloads are unpacked. It is empty in between.
     scratch: Option<Box<Shard>>,
+    /// The shard whose records are being translated.
+    shard: ShardId,
+    /// The records that open transactions have staged, by shard and transaction id.
+    staged: HashMap<(ShardId, Vec<u8>), Vec<u8>>,
 }
 
 impl Translator {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        Self { node, spans: Vec::new(), group: Group::default(), scratch: None }
+        Self {
+            node,
+            spans: Vec::new(),
+            group: Group::default(),
+            scratch: None,
+            shard: ShardId(0),
+            staged: HashMap::new(),
+        }
     }
 
-    /// Appends what these records of a log mean to the stream.
-    pub(super) fn records(&mut self, bytes: &[u8], stream: &mut Stream) -> Result<(), Why> {
+    /// Appends what these records of a shard's log mean to the stream.
+    pub(super) fn records(&mut self, shard: ShardId, bytes: &[u8], stream: &mut Stream) -> Result<(), Why> {
+        self.shard = shard;
         for group in log::groups(bytes) {
             self.group.clear();
             log::records(group).try_for_each(|(db, record)| self.record(db, record))?;
@@ -162,6 +175,13 @@ impl Translator {
                 self.group
                     .add(db, &[&[b"EVAL", IF_KNOWN, b"1", args.at(1), b"XCFGSET"][..], &options].concat());
             }
+            (b"transaction.staged", 3) => {
+                self.staged.entry((self.shard, args.at(1).to_vec())).or_default().extend(args.at(2));
+            }
+            (b"transaction.install", 3) => self.installed(db, args.at(1), args.at(2))?,
+            (b"transaction.applied" | b"transaction.released", 2..) if !self.staged.is_empty() => {
+                self.staged.remove(&(self.shard, args.at(1).to_vec()));
+            }
             (name, _) if name.contains(&b'.') => {}
             _ => self.group.add_encoded(db, record),
         }
@@ -216,6 +236,23 @@ impl Translator {
         while let (Some(first), Some(second)) = (rest.next(), rest.next()) {
             self.group.add(db, &[head, &[first, second]].concat());
         }
+    }
+
+    /// `transaction.install key id`.
+    fn installed(&mut self, db: u8, key: &[u8], id: &[u8]) -> Result<(), Why> {
+        let (place, staged) = self.staged.remove_entry(&(self.shard, id.to_vec())).ok_or(Why::Lost)?;
+        self.group.add(db, &[b"DEL", key]);
+        for (_, record) in log::records(&staged).filter(|(of, _)| *of == db) {
+            let mut spans = Vec::new();
+            parse(record, &mut spans).ok_or(Why::Nonsense)?;
+            let args = Args::new(record, &spans);
+            if resolve_effect(args, None).is_ok_and(|command| command.names(args).next() == Some(key)) {
+                self.command(db, record, args)?;
+            }
+        }
+        // The transaction may install other keys, too.
+        self.staged.insert(place, staged);
+        Ok(())
     }
 
     /// `RESTORE key time payload REPLACE ABSTTL`.
@@ -283,8 +320,28 @@ mod tests {
         let (mut stream, mut bytes) = (Stream::default(), Vec::new());
         let args: Vec<&[u8]> = record.split(' ').map(str::as_bytes).collect();
         put_record(&mut bytes, 0, args.into_iter());
-        Translator::new(Arc::new(testing::node())).records(&bytes, &mut stream)?;
+        Translator::new(Arc::new(testing::node())).records(ShardId(0), &bytes, &mut stream)?;
         Ok(words(&mut stream).replacen("SELECT 0 ", "", 1))
+    }
+
+    #[test]
+    fn a_staged_value_is_sent_when_it_is_installed() {
+        let (mut part, mut stream) = (Vec::new(), Stream::default());
+        for record in ["RPUSH k a", "RPUSH other b", "RPUSH k c"] {
+            put_record(&mut part, 0, record.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+        }
+        let mut translator = Translator::new(Arc::new(testing::node()));
+        let mut translate = |shard: u16, record: &[&[u8]]| {
+            let mut bytes = Vec::new();
+            put_record(&mut bytes, 0, record.iter().copied());
+            translator.records(ShardId(shard), &bytes, &mut stream).map(|()| words(&mut stream))
+        };
+        assert_eq!(translate(1, &[b"transaction.staged", b"id", &part]).unwrap(), "");
+        assert_eq!(translate(2, &[b"transaction.applied", b"id", b""]).unwrap(), "");
+        let installed = translate(1, &[b"transaction.install", b"k", b"id"]).unwrap();
+        assert_eq!(installed.replacen("SELECT 0 ", "", 1), "MULTI DEL k RPUSH k a RPUSH k c EXEC");
+        assert_eq!(translate(1, &[b"transaction.applied", b"id", b""]).unwrap(), "");
+        assert!(translate(1, &[b"transaction.install", b"k", b"id"]).is_err());
     }
 
     #[test]
@@ -327,7 +384,7 @@ mod tests {
         for _ in 0..2 {
             put_record(&mut bytes, 3, restore.into_iter());
         }
-        translator.records(&bytes, &mut stream).unwrap();
+        translator.records(ShardId(0), &bytes, &mut stream).unwrap();
         let rebuilt = "DEL k HSET k a 1 EVAL IF-KNOWN 1 k HPEXPIREAT 1800000000000 FIELDS 1 a PEXPIREAT k 1900000000000";
         assert_eq!(words(&mut stream), format!("MULTI SELECT 3 {rebuilt} EXEC MULTI {rebuilt} EXEC"));
     }

@@ -48,6 +48,7 @@ pub fn go_on(shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
 /// Like [`go_on`], with a step that ends after `slice` bytes.
 pub(super) fn go_on_by(slice: usize, shard: &mut Shard, to: Member) -> Option<(Vec<u8>, bool)> {
     let index = shard.core.copies.0.iter().position(|copy| copy.to == to && !copy.overrun)?;
+    shard.hide_uncommitted();
     // Effects on what the last steps have visited come first, then what this step visits.
     let mut copy = shard.core.copies.0.swap_remove(index);
     let mut records = copy.take_backlog();

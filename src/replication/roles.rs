@@ -167,6 +167,7 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
         shard.core.log.add_reader(*replica, agreed.began_at());
     }
     shard.core.transactions.take_if(|_| ringfort_cluster::host::mistake("forget_prepared_transactions"));
+    shard.unlock_all();
     if let Some(table) = &mut shard.core.transactions {
         table.drop_reads();
         node.store.in_transactions.add(shard.core.id);

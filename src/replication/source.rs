@@ -306,7 +306,7 @@ impl Source {
 
     /// Locks a shard. Returns `None` if another thread has it; the shard is then passed over.
     fn lock<'n>(&mut self, node: &'n Node, id: ShardId) -> Option<MutexGuard<'n, Shard>> {
-        let Some(mut shard) = node.store.try_lock(id) else {
+        let Some(mut shard) = node.store.try_lock_keys(id) else {
             self.passed_over = true;
             return None;
         };

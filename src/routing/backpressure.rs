@@ -43,6 +43,10 @@ impl Router {
                 !store.throttles.admit(shard.as_slice(), Priority::High, self.now.boot)
                     && read_prepare(request.args).is_some_and(|(_, terms, _)| !terms.only_reads)
             }
+            Run::InShard(Ask::Stage) => {
+                let shard = shard_of(request.args, store.shards());
+                !store.throttles.admit(shard.as_slice(), Priority::High, self.now.boot)
+            }
             _ => false,
         }
     }

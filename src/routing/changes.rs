@@ -7,7 +7,7 @@ use super::Router;
 use crate::{
     commands::{
         Command,
-        events::{Changes, Event, events},
+        events::{Changes, Event, announcements, events},
         pubsub::{Message, Source},
     },
     pubsub::{Change, Classes, Kind},
@@ -113,21 +113,13 @@ fn messages_from(
     classes: Classes,
     db: u8,
     key: &[u8],
-    (class, name): Event,
+    event: Event,
     source: impl Fn() -> Source,
 ) -> impl Iterator<Item = Message> {
-    let message = |channel: Vec<u8>, text: &[u8]| Message {
+    announcements(classes, db, key, event).map(move |(channel, text)| Message {
         kind: Kind::Channel,
         channel,
         text: bytes::Bytes::copy_from_slice(text),
         source: source(),
-    };
-    let is_told = classes.has(class);
-    let by_key = (is_told && classes.has(Classes::KEYSPACE)).then(|| {
-        let head = format!("__keyspace@{db}__:");
-        message([head.as_bytes(), key].concat(), name.as_bytes())
-    });
-    let by_event = (is_told && classes.has(Classes::KEYEVENT))
-        .then(|| message(format!("__keyevent@{db}__:{name}").into_bytes(), key));
-    by_key.into_iter().chain(by_event)
+    })
 }

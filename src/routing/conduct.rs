@@ -87,6 +87,15 @@ impl Router {
         reply
     }
 
+    /// Records whether a script that this loop has run over several shards has kept to those of its declared keys.
+    pub(super) fn note_conduct(&mut self, script: &Call<'_>, has_strayed: bool) {
+        let publishes = if self.mentions_publish(script) { PUBLISHES } else { 0 };
+        let flags = publishes | if has_strayed { STRAYS } else { 0 };
+        let id = self.script_id(script);
+        let known = entry(&mut self.conduct.reported, id);
+        *known = flags | (*known & STRAYS);
+    }
+
     /// Whether the text of a script, or the library of a function, mentions PUBLISH. An unknown text may.
     fn mentions_publish(&mut self, script: &Call<'_>) -> bool {
         let id = self.script_id(script);

@@ -19,39 +19,23 @@ use crate::{
         Command, CommandError, Flags,
         transactions::{
             request::{Call, Condition, request},
-            shard::{COMMIT, FORGET, KNOWN, PREPARE, RELEASE, SETTLE, Terms, ask},
+            shard::{COMMIT, FORGET, KNOWN, PREPARE, PREPARE_LOCKED, RELEASE, SETTLE, Terms, ask},
+            vote::Vote,
         },
         wait::in_doubt,
     },
     store::transactions::{Coordinator, TransactionId},
 };
 
-/// What a shard's primary says: it has the transaction.
-pub(super) const YES: &str = "yes";
-/// It does not have it, and never will.
-pub(super) const NO: &str = "no";
-/// Another one holds the keys.
-pub(super) const BUSY: &str = "busy";
-/// A watched key has changed.
-pub(super) const CHANGED: &str = "changed";
-/// A value has changed since it was copied.
-pub(super) const STALE: &str = "stale";
-/// A key of it is, or may soon be, in another slot.
-pub(super) const ELSEWHERE: &str = "elsewhere";
-/// There is no memory for it.
-pub(super) const NO_MEMORY: &str = "memory";
-/// It was applied, and the replies to its commands are gone.
-pub(super) const APPLIED: &str = "applied";
-
 /// How long a transaction is tried, in nanoseconds.
-const TRIED_NS: u64 = 10_000_000_000;
+pub(super) const TRIED_NS: u64 = 10_000_000_000;
 
 const UNKNOWN: CommandError = CommandError::other(
     "UNKNOWN A node failed during the transaction, and the shard has no other one yet; all of the transaction will be \
      applied, or nothing",
 );
 
-const GO_ON_CHANGING: CommandError = CommandError::other(
+pub(super) const GO_ON_CHANGING: CommandError = CommandError::other(
     "TRYAGAIN Others hold the keys of this transaction, and waiting for them took too long",
 );
 
@@ -84,6 +68,18 @@ pub(super) struct Plan {
     pub(super) are_effects: bool,
     /// It is applied however short memory is.
     pub(super) ignores_memory: bool,
+    /// The attempt that has locked the keys and computed the effects, if there is one.
+    pub(super) locked: Option<LockedAttempt>,
+}
+
+/// An attempt that holds locks in all shards of its plan. It is prepared once: after a *no* its effects are outdated.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LockedAttempt {
+    pub(super) id: TransactionId,
+    /// When the first attempt began, in Unix milliseconds.
+    pub(super) age: u64,
+    /// The time at which its commands have run, in Unix milliseconds.
+    pub(super) now: u64,
 }
 
 /// What came of a transaction.
@@ -93,7 +89,7 @@ pub(super) enum Outcome {
     Applied(BTreeMap<ShardId, Option<Vec<u8>>>),
     /// A watched key has changed; nothing was done.
     Changed,
-    /// A value has changed since it was copied; nothing was done.
+    /// A value has changed since it was copied, or a lock was lost; nothing was done.
     Stale,
     /// The slot rule changes, so a key may be in another shard; nothing was done.
     Elsewhere,
@@ -125,7 +121,7 @@ pub(super) async fn carry_out(
     // The shard of which it holds nothing yet, and for which it waits while it holds nothing else.
     let mut first = None;
     loop {
-        if transaction.begin_attempt().await {
+        if plan.locked.is_none() && transaction.begin_attempt().await {
             return Outcome::Refused(GO_ON_CHANGING);
         }
         match transaction.prepare(first.take()).await {
@@ -166,6 +162,9 @@ pub(super) async fn carry_out(
                 return Outcome::Refused(UNKNOWN);
             }
         }
+        if plan.locked.is_some() {
+            return Outcome::Stale;
+        }
     }
 }
 
@@ -179,6 +178,8 @@ struct Carried<'a> {
     terms: Terms,
     /// When it is given up.
     until: u64,
+    /// The command by which it is prepared.
+    prepare: &'static Command,
 }
 
 impl<'a> Carried<'a> {
@@ -191,12 +192,16 @@ impl<'a> Carried<'a> {
         let parts = plan.works.iter().map(|(shard, work)| (*shard, part(work))).collect::<BTreeMap<_, _>>();
         let mut calls = plan.works.values().flat_map(|work| &work.calls);
         let only_reads = calls.all(|call| !call.command.flags.has(Flags::WRITE));
-        let Plan { are_effects, ignores_memory, .. } = *plan;
+        let Plan { are_effects, ignores_memory, locked, .. } = *plan;
         let (shards, resp3) = (parts.keys().copied().collect(), asked.resp == Resp::V3);
         let (id, terms, until) = steps
             .with(move |router, _| {
-                let (age, now, version) = (router.now.wall, router.now.wall, router.version());
-                let random = router.dice.roll();
+                let LockedAttempt { id, age, now } = locked.unwrap_or_else(|| LockedAttempt {
+                    id: router.next_transaction(),
+                    age: router.now.wall,
+                    now: router.now.wall,
+                });
+                let (version, random) = (router.version(), router.dice.roll());
                 let (may_wait, holds_all) = (false, false);
                 let terms = Terms {
                     shards,
@@ -211,10 +216,11 @@ impl<'a> Carried<'a> {
                     holds_all,
                     resp3,
                 };
-                (router.next_transaction(), terms, router.now.boot + TRIED_NS)
+                (id, terms, router.now.boot + TRIED_NS)
             })
             .await;
-        Self { steps, request: asked, parts, id, terms, until }
+        let prepare = if locked.is_some() { &PREPARE_LOCKED } else { &PREPARE };
+        Self { steps, request: asked, parts, id, terms, until, prepare }
     }
 
     fn shards(&self) -> Arc<[ShardId]> {
@@ -243,7 +249,7 @@ impl<'a> Carried<'a> {
         let terms = Terms { may_wait, holds_all: *holds_all, ..self.terms.clone() };
         let (id, terms) = (codec::encode(&self.id), codec::encode(&terms));
         let rest = [id.as_slice(), terms.as_slice()].into_iter().chain(part.as_args().iter());
-        self.request.step(&PREPARE, ask(&PREPARE, shard, rest)).into()
+        self.request.step(self.prepare, ask(self.prepare, shard, rest)).into()
     }
 
     /// Has all shards prepare it: `first` one alone, if that is given.
@@ -301,7 +307,7 @@ impl<'a> Carried<'a> {
             if matches!(verdict(*shard, &answer), Verdict::No) {
                 tracing::error!(%shard, "a shard has lost its part of a transaction that others have applied");
             }
-            if !has_replies && answer.reply != format!("+{APPLIED}\r\n").as_bytes() {
+            if !has_replies && Vote::parse(&answer.reply) != Some(Vote::Applied) {
                 written.push(in_doubt(*shard));
             }
             written.extend(answer.written);
@@ -316,28 +322,20 @@ impl<'a> Carried<'a> {
 }
 
 fn verdict(shard: ShardId, answer: &Answer) -> Verdict {
-    let said = answer.reply.strip_suffix(b"\r\n").unwrap_or_default();
-    let is = |word: &str| said.strip_prefix(b"+") == Some(word.as_bytes());
-    if is(YES) || (ringfort_cluster::host::mistake("commit_without_all_votes") && is(BUSY)) {
-        Verdict::Yes
-    } else if is(NO) {
-        Verdict::No
-    } else if is(BUSY) {
-        Verdict::Busy(shard)
-    } else if is(CHANGED) {
-        Verdict::Changed
-    } else if is(STALE) {
-        Verdict::Stale
-    } else if is(ELSEWHERE) {
-        Verdict::Elsewhere
-    } else if is(NO_MEMORY) {
-        Verdict::Refused(CommandError::OutOfMemory)
-    } else if said.starts_with(b"-UNKNOWN ") {
-        Verdict::Unknown
-    } else {
-        Verdict::Refused(CommandError::made(
-            String::from_utf8_lossy(said.get(1..).unwrap_or_default()).into_owned(),
-        ))
+    match Vote::parse(&answer.reply) {
+        Some(Vote::Yes) => Verdict::Yes,
+        Some(Vote::Busy) if ringfort_cluster::host::mistake("commit_without_all_votes") => Verdict::Yes,
+        Some(Vote::No) => Verdict::No,
+        Some(Vote::Busy) => Verdict::Busy(shard),
+        Some(Vote::Changed) => Verdict::Changed,
+        Some(Vote::Stale) => Verdict::Stale,
+        Some(Vote::Elsewhere) => Verdict::Elsewhere,
+        Some(Vote::NoMemory) => Verdict::Refused(CommandError::OutOfMemory),
+        None if answer.reply.starts_with(b"-UNKNOWN ") => Verdict::Unknown,
+        Some(Vote::Applied) | None => {
+            let text = answer.reply.get(1..).unwrap_or_default().trim_ascii_end();
+            Verdict::Refused(CommandError::made(String::from_utf8_lossy(text).into_owned()))
+        }
     }
 }
 
@@ -393,7 +391,7 @@ pub(super) async fn settle(
 
 impl Router {
     /// The name of a new transaction.
-    fn next_transaction(&mut self) -> TransactionId {
+    pub(super) fn next_transaction(&mut self) -> TransactionId {
         self.last_transaction += 1;
         let by = Coordinator { member: self.node.member(), index: self.index as u16 };
         TransactionId { by, number: self.last_transaction }
@@ -412,6 +410,7 @@ impl Router {
 
     /// Has shards forget the transactions that this loop has carried through. To be called some times a second.
     pub fn settle_transactions(&mut self) {
+        self.tend_locks();
         let ids = std::mem::take(&mut self.applied);
         if !ids.is_empty() {
             self.begin_alone(move |steps, request| settle(steps, request, ids));

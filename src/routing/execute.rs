@@ -239,7 +239,7 @@ impl Router {
     /// Whether a command takes longer than an event loop should, by the size of its values.
     fn takes_long(&self, args: Args<'_>, command: &Command, db: u8, keys: &[Key<'_>]) -> bool {
         let store = &self.node.store;
-        let bytes = |key: &Key<'_>| store.lock(store.shard_of(key.slot)).bytes_of(db, *key);
+        let bytes = |key: &Key<'_>| store.lock_keys(store.shard_of(key.slot)).bytes_of(db, *key);
         command.takes_long(keys.iter().map(bytes).sum(), args)
     }
 
@@ -284,7 +284,7 @@ impl Router {
         let Single { command, handler, args, key, db, silent } = *single;
         let (random, access) = (self.dice.roll(), self.access(silent));
         let Self { node, settings, now, logged, lookups, ready, fence, .. } = self;
-        let mut guard = node.store.lock(node.store.shard_of(key.slot));
+        let mut guard = node.store.lock_keys(node.store.shard_of(key.slot));
         if !serves(node, *now, &guard) || guard.core.refuses(key) || fence.stops(node, command) {
             return None;
         }

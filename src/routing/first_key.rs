@@ -8,16 +8,16 @@
 
 use std::sync::Arc;
 
-use ringfort_protocol::OwnedArgs;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::{
-    Owned, Request, Route,
+    Owned, Route,
     clients::Ending,
     combine::is_null,
     pending::Answer,
     task::{Step, Steps},
 };
-use crate::commands::{CommandError, Find, Reply, Run, error::is_error, generic::awaited};
+use crate::commands::{Command, CommandError, Find, Reply, Run, error::is_error, generic::awaited};
 
 const CANNOT_WAIT: CommandError = CommandError::other(
     "CROSSSLOT Keys on different nodes cannot be waited for by this command; give them a common hash tag, as in {tag}key",
@@ -38,7 +38,7 @@ pub(super) async fn first_key(steps: Steps, request: Arc<Owned>) -> Answer {
         let mut first = 0;
         while first < keys.len() {
             let alike = alike(&steps, &request, &keys, first).await;
-            let args = narrowed(&request.as_request(), &keys, first, alike);
+            let args = narrowed(command, request.args.as_args(), &keys, first, alike);
             if !command.takes(args.as_args().len()) {
                 // It counts words as keys that are to follow them.
                 return CommandError::Syntax.into();
@@ -141,10 +141,15 @@ async fn wait(steps: &Steps, request: &Arc<Owned>, keys: &Arc<[usize]>) -> Optio
 }
 
 /// The arguments of a command with some of the keys that it waits for: so many from the one at `first` on.
-fn narrowed(request: &Request<'_>, keys: &[usize], first: usize, count: usize) -> OwnedArgs {
-    let args = request.args;
+pub(super) fn narrowed(
+    command: &Command,
+    args: Args<'_>,
+    keys: &[usize],
+    first: usize,
+    count: usize,
+) -> OwnedArgs {
     let (begin, end) = (keys[0], keys[keys.len() - 1] + 1);
-    let is_counted = request.command.keys.iter().any(|spec| matches!(spec.find, Find::Count { .. }));
+    let is_counted = command.keys.iter().any(|spec| matches!(spec.find, Find::Count { .. }));
     let mut number = itoa::Buffer::new();
     let number = number.format(count).as_bytes();
     let before =

@@ -19,7 +19,7 @@ use super::{
     scripts::{Habit, INLINE_NS},
     split::transaction,
     task::{Follows, Step, Steps},
-    together::together,
+    together::{together, with_locks},
     workers::Run as Running,
 };
 use crate::{
@@ -33,6 +33,9 @@ use crate::{
     runtime::lock::lock,
     store::{Key, Role, Shard},
 };
+
+/// A worker cannot queue for a lock, so it may never get a busy key. After this many conflicts the request takes locks itself.
+const CONFLICTS: usize = 3;
 
 /// What a worker has done.
 struct Done {
@@ -67,15 +70,29 @@ impl Router {
     }
 
     /// Takes shards out of the store for as long as this thread needs them; `None` if one is not served, or transactions
-    /// hold any of their keys.
-    fn lend(&self, ids: &[ShardId], keys: &[Key<'_>], permit: Option<&Permit>) -> Option<Vec<Shard>> {
+    /// hold keys that the request may need.
+    fn lend(
+        &self,
+        request: &Request<'_>,
+        ids: &[ShardId],
+        keys: &[Key<'_>],
+        permit: Option<&Permit>,
+    ) -> Option<Vec<Shard>> {
+        let call = Call { command: request.command, args: request.args, db: request.db };
+        let needs_all = call.command.run.handler().is_none() || call.finds_keys();
         let mut guards: Guards<'_> = ids.iter().map(|id| self.node.store.lock(*id)).collect();
         let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
         let is_permitted = permit.is_none_or(|permit| permit.allows(&self.node));
-        if !is_served || !is_permitted || is_held(&self.node, &guards, keys, true) {
+        if !is_served || !is_permitted || is_held(&self.node, &guards, keys, needs_all) {
             return None;
         }
         Some(guards.iter_mut().map(|guard| self.node.store.lend(guard)).collect())
+    }
+
+    /// Whether transactions hold locks in any of these shards.
+    fn has_locks(&self, ids: &[ShardId]) -> bool {
+        let mut shards = ids.iter().filter_map(|id| self.node.store.try_lock_keys(*id));
+        shards.any(|shard| shard.core.transactions.as_ref().is_some_and(|table| !table.locks().is_empty()))
     }
 
     /// Runs a request on shards that nobody else has meanwhile.
@@ -88,7 +105,7 @@ impl Router {
     ) -> Option<Done> {
         let view = request.as_request();
         let keys = self.keys(view.command, view.args);
-        let shards = self.lend(ids, &keys, permit)?;
+        let shards = self.lend(&view, ids, &keys, permit)?;
         let node = self.node.clone();
         let began = node.clock.boot();
         let transaction = transaction_of(&view);
@@ -160,7 +177,7 @@ fn transaction_of<'a>(request: &Request<'a>) -> Transaction<'a> {
 async fn run(steps: Steps, request: Arc<Owned>) -> Answer {
     let moment = steps.with(|router, _| (router.now.wall, router.dice.roll())).await;
     let permit = steps.with(|router, id| router.pending.get(id)?.needed_permit().cloned()).await;
-    let mut more = Vec::new();
+    let (mut more, mut conflicts) = (Vec::new(), 0);
     loop {
         let (asked, also) = (Arc::clone(&request), more.clone());
         let ids = steps.with(move |router, _| router.needed_with(&asked.as_request(), &also)).await;
@@ -172,6 +189,15 @@ async fn run(steps: Steps, request: Arc<Owned>) -> Answer {
             {
                 // As a step, it waits for the renewal.
                 return steps.run((*request).clone()).await;
+            }
+            let locked = ids.clone();
+            conflicts += usize::from(steps.with(move |router, _| router.has_locks(&locked)).await);
+            let finds_keys = || transaction_of(&request.as_request()).calls.iter().any(Call::finds_keys);
+            if conflicts >= CONFLICTS && !finds_keys() {
+                return match request.command.run {
+                    Run::Atomic => transaction(steps, request).await,
+                    _ => with_locks(steps, request).await,
+                };
             }
             if let Some(answer) = until_served(&steps, &request, &ids).await {
                 return answer;

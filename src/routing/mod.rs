@@ -38,6 +38,7 @@ mod journal;
 mod keyspace;
 mod layout;
 mod link_control;
+mod locking;
 mod long;
 mod migrate;
 mod news;
@@ -409,6 +410,8 @@ pub struct Router {
     applied: BTreeMap<ShardId, Vec<TransactionId>>,
     /// Those of which nobody has said yet whether they are applied, with their shards.
     undecided: Vec<(TransactionId, Arc<[ShardId]>)>,
+    /// The transactions that this loop coordinates and that hold locks.
+    locking: locking::Locking,
     /// Where commands run on copies; made when one first does.
     scratch: Option<Box<Scratch>>,
     watermarks: Watermarks,
@@ -488,6 +491,7 @@ impl Router {
             last_transaction: 0,
             applied: BTreeMap::new(),
             undecided: Vec::new(),
+            locking: Default::default(),
             scratch: None,
             watermarks: Watermarks::default(),
             dice: Dice::new(seed),

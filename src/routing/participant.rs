@@ -14,7 +14,7 @@ use smallvec::smallvec;
 use super::{
     Asker, Executed, LogPositions, Owned, PendingId, Request, Router, TraceLevel,
     atomic::{Guards, Moment},
-    coordinator::{self, NO, YES},
+    coordinator,
     execute::settle,
     pending::{Answer, State},
     replicated::{Goals, Until},
@@ -31,14 +31,15 @@ use crate::{
             REQUEST,
             request::{Call, Holds, Transaction},
             shard::{
-                Ask, Terms, applied, forgotten, held_by, ids, prepared, read_prepare, released, request_of,
-                shard_of, terms_of,
+                Ask, PREPARE_LOCKED, Terms, applied, forgotten, held_by, ids, prepared, read_prepare,
+                released, request_of, shard_of, terms_of,
             },
+            vote::Vote,
         },
     },
     node::Node,
     store::{
-        Core, Key, Role,
+        Key, Role, Shard,
         copy::Position,
         slot_rules::Found,
         transactions::{Applied, Prepared, TransactionId},
@@ -61,8 +62,10 @@ const MEMORY_NS: u64 = 1_000_000_000;
 const KEYS_SEARCHED: usize = 2_000;
 
 /// When a request about transactions is answered.
-enum Answered {
+pub(super) enum Answered {
     Now,
+    /// At once, and no key was released.
+    Granted,
     /// Once all replicas in sync have what was logged.
     OnceReplicated,
     /// It waits until it can be served.
@@ -84,8 +87,12 @@ impl Router {
             return Executed::Done(LogPositions::new());
         };
         // Replies may have to wait for replicas.
-        let Some(pending) = id else { return Executed::Waits };
-        let mut guards: Guards<'_> = smallvec![node.store.lock(shard)];
+        if id.is_none()
+            && matches!(ask, Ask::Prepare | Ask::Commit | Ask::Known | Ask::Settle | Ask::InTheWay)
+        {
+            return Executed::Waits;
+        }
+        let mut guards: Guards<'_> = smallvec![node.store.lock_keys(shard)];
         if guards[0].core.role != Role::Primary || self.fence.stops(&node, request.command) {
             return Executed::NotServing;
         }
@@ -104,17 +111,18 @@ impl Router {
         drop(guards);
         // Requests may wait for a key that was released. A request that must itself wait has released nothing, and two
         // such requests on two event loops would wake each other without end.
-        if !matches!(answered, Answered::NotYet) {
+        if !matches!(answered, Answered::NotYet | Answered::Granted) {
             node.acked.notify_waiters();
         }
         let reply = reply.into_bytes();
         match answered {
             Answered::NotYet => Executed::NotServing,
-            Answered::Now => {
-                out.bytes.extend(reply);
+            Answered::Now | Answered::Granted => {
+                out.extend(reply);
                 Executed::Done(written)
             }
             Answered::OnceReplicated => {
+                let pending = id.expect("a request that waits for replicas is in the table");
                 if matches!(ask, Ask::Commit) && written.is_empty() {
                     // The part was applied earlier, and WAIT needs a position that covers it.
                     written.push(position);
@@ -137,19 +145,34 @@ impl Router {
         out: &mut Reply,
     ) -> Answered {
         match ask {
-            Ask::Prepare => self.prepare(node, guards, request, out),
+            Ask::Access => self.grant_access(&mut guards[0], request, out),
+            Ask::Stage => self.stage_part(&mut guards[0], request, out),
+            Ask::Renew => self.renew_locks(&mut guards[0], request, out),
+            Ask::Unlock => {
+                let has_lasted = ids(request.args).next().is_some_and(|id| guards[0].unlock(id));
+                if has_lasted { Vote::Yes } else { Vote::No }.write(out);
+                Answered::Now
+            }
+            Ask::Prepare => {
+                let answered = self.prepare(node, guards, request, out);
+                // After a *yes* the reservation takes the place of the locks.
+                if !matches!(answered, Answered::NotYet) {
+                    ids(request.args).take(1).for_each(|id| _ = guards[0].unlock(id));
+                }
+                answered
+            }
             Ask::Commit => match ids(request.args).next() {
                 Some(id) => self.commit(node, guards, id, request, out),
                 None => Answered::Now,
             },
             Ask::Release => {
-                ids(request.args).for_each(|id| release(&mut guards[0].core, id));
+                ids(request.args).for_each(|id| release(&mut guards[0], id));
                 out.ok();
                 Answered::Now
             }
             Ask::Known => {
-                let is_known = ids(request.args).next().is_some_and(|id| is_known(&mut guards[0].core, id));
-                out.simple(if is_known { YES } else { NO });
+                let is_known = ids(request.args).next().is_some_and(|id| is_known(&mut guards[0], id));
+                if is_known { Vote::Yes } else { Vote::No }.write(out);
                 if is_known { Answered::OnceReplicated } else { Answered::Now }
             }
             Ask::Settle => {
@@ -196,44 +219,51 @@ impl Router {
         let leads_since = core.leads_since;
         let table = core.transactions.get_or_insert_default();
         if table.prepared(id).is_some() || table.applied(id).is_some() {
-            out.simple(YES);
+            Vote::Yes.write(out);
             return Answered::OnceReplicated;
         }
         // A new primary does not know which transactions were refused, and nobody remembers it of a coordinator that is
         // dead.
         let is_late = terms.version < leads_since || !node.topology.load().is_alive(id.by.member);
-        if is_late || table.refuses(id) || !table.has_room() {
+        // A refusal drops the locks of its transaction, so one that has locks was not refused.
+        let may_prepare = if request.command.name == PREPARE_LOCKED.name {
+            table.locks().has(id) || ringfort_cluster::host::mistake("prepare_without_locks")
+        } else {
+            !table.refuses(id) && table.has_room()
+        };
+        if is_late || !may_prepare {
             table.refuse(id);
-            out.simple(NO);
+            Vote::No.write(out);
             return Answered::Now;
         }
+        guards[0].hide_changes_of(id);
         let core = &mut guards[0].core;
         let is_here = |key: Key<'_>| node.store.shard_of(key.slot) == core.id && !core.is_elsewhere(key);
         if !REQUEST.names(args).all(|name| is_here(node.store.key(name))) {
             core.transactions.get_or_insert_default().refuse(id);
-            out.simple(coordinator::ELSEWHERE);
+            Vote::Elsewhere.write(out);
             return Answered::Now;
         }
         let table = core.transactions.get_or_insert_default();
         let held = held_by(&terms, args, seed);
-        let holders = table.holders(&held);
-        if !holders.is_empty() && !ringfort_cluster::host::mistake("prepare_reserved_keys") {
-            let is_older = holders.iter().all(|(by, holder)| (terms.age, id) < (holder.age, **by));
-            if terms.may_wait || is_older {
+        if let Some(holder) = table.oldest_holder(id, &held)
+            && !ringfort_cluster::host::mistake("prepare_reserved_keys")
+        {
+            if terms.may_wait || (terms.age, id) < holder {
                 return Answered::NotYet;
             }
             table.refuse(id);
-            out.simple(coordinator::BUSY);
+            Vote::Busy.write(out);
             return Answered::Now;
         }
         let verdict = match self.room_to_prepare(&terms, args) {
             Room::Free => self.may_apply(node, guards, &terms, args),
             Room::Later => return Answered::NotYet,
-            Room::Full => Err(coordinator::NO_MEMORY),
+            Room::Full => Err(Vote::NoMemory),
         };
         if let Err(why) = verdict {
             guards[0].core.transactions.get_or_insert_default().refuse(id);
-            out.simple(why);
+            why.write(out);
             return Answered::Now;
         }
         let logged = Arc::new(prepared(request.args));
@@ -243,7 +273,7 @@ impl Router {
             core.log_note(logged.as_args().iter());
         }
         core.prepare(id, Prepared { request: logged, shards, age: terms.age, held, only_reads, heard });
-        out.simple(YES);
+        Vote::Yes.write(out);
         if only_reads { Answered::Now } else { Answered::OnceReplicated }
     }
 
@@ -251,6 +281,7 @@ impl Router {
     /// before that: one may take the place of this primary.
     fn search(&mut self, guards: &mut Guards<'_>, request: &Request<'_>, out: &mut Reply) -> Answered {
         let shard = &mut *guards[0];
+        shard.hide_uncommitted();
         let asked = request.args.get(2).and_then(|bytes| codec::decode::<(Version, Position)>(bytes).ok());
         let Some((since, from)) = asked.filter(|(_, from)| shard.slots().contains(&from.slot)) else {
             out.error(&UNREADABLE);
@@ -265,7 +296,10 @@ impl Router {
             REQUEST.names(request_of(prepared.request.as_args())).any(|name| rules.moves(name))
         };
         let table = shard.core.transactions.as_deref_mut();
-        if table.is_some_and(|table| table.all_prepared().any(|(_, prepared)| holds(prepared))) {
+        if table.is_some_and(|table| {
+            table.locks().names().any(|name| rules.moves(name))
+                || table.all_prepared().any(|(_, prepared)| holds(prepared))
+        }) {
             return Answered::NotYet;
         }
         let found = shard.find_in_the_way(from, KEYS_SEARCHED, self.now.wall);
@@ -294,14 +328,13 @@ impl Router {
         guards: &mut Guards<'_>,
         terms: &Terms,
         args: Args<'_>,
-    ) -> Result<(), &'static str> {
-        let transaction = Transaction::parse(args).map_err(|_| NO)?;
+    ) -> Result<(), Vote> {
+        let transaction = Transaction::parse(args).map_err(|_| Vote::No)?;
         let keys: Vec<Key<'_>> = REQUEST.names(args).map(|name| node.store.key(name)).collect();
         match self.broken_condition(node, guards, &transaction, &keys, &mut moment_of(terms)) {
             None => Ok(()),
-            Some(Holds::SinceMark(_)) => Err(coordinator::CHANGED),
-            Some(Holds::Value(_)) if ringfort_cluster::host::mistake("commit_stale_script") => Ok(()),
-            Some(Holds::Value(_)) => Err(coordinator::STALE),
+            Some(Holds::SinceMark(_)) => Err(Vote::Changed),
+            Some(Holds::Value(_)) => Err(Vote::Stale),
         }
     }
 
@@ -318,8 +351,8 @@ impl Router {
         let Some(prepared) = table.and_then(|table| table.prepared(id)).cloned() else {
             match table.and_then(|table| table.applied(id)).map(|applied| applied.replies.clone()) {
                 Some(Some(replies)) => out.bytes.extend_from_slice(&replies),
-                Some(None) => out.simple(coordinator::APPLIED),
-                None => out.simple(NO),
+                Some(None) => Vote::Applied.write(out),
+                None => Vote::No.write(out),
             }
             return Answered::OnceReplicated;
         };
@@ -370,10 +403,12 @@ impl Router {
         let node = self.node.clone();
         let now = self.now.boot;
         for shard in node.store.in_transactions.take() {
-            let Some(mut guard) = node.store.try_lock(shard) else {
+            let Some(mut guard) = node.store.try_lock_keys(shard) else {
                 node.store.in_transactions.add(shard);
                 continue;
             };
+            self.expire_locks(&mut guard);
+            self.release_abandoned(&mut guard);
             let core = &mut guard.core;
             if core.role == Role::Sealed {
                 // It may be this node's again.
@@ -454,7 +489,7 @@ const TOO_LATE: CommandError = CommandError::other(
     "UNKNOWN A node failed during the transaction, and the slots of its keys have changed since",
 );
 
-const UNREADABLE: CommandError =
+pub(super) const UNREADABLE: CommandError =
     CommandError::other("ERR a node sent a request about transactions that cannot be read");
 
 /// The time that a coordinator gets to prepare a transaction in all shards, in nanoseconds. Asking a shard that has not got its
@@ -477,10 +512,14 @@ fn chooses(call: &Call<'_>) -> bool {
     call.command.name == "spop"
 }
 
-fn release(core: &mut Core, id: TransactionId) {
+fn release(shard: &mut Shard, id: TransactionId) {
+    shard.unlock(id);
+    let core = &mut shard.core;
     let prepared = core.transactions.as_ref().and_then(|table| table.prepared(id));
-    let is_logged = prepared.is_some_and(|prepared| !prepared.only_reads);
-    if core.release(id) && is_logged {
+    let is_logged = prepared.is_some_and(|prepared| !prepared.only_reads)
+        || core.transactions.as_mut().is_some_and(|table| table.staged_mut(id).is_some());
+    core.release(id);
+    if is_logged {
         core.log_note(released(id).iter().map(Vec::as_slice));
     }
     // A request to prepare it may still be on its way.
@@ -488,8 +527,9 @@ fn release(core: &mut Core, id: TransactionId) {
 }
 
 /// Whether the shard has a transaction. If not, it never will.
-fn is_known(core: &mut Core, id: TransactionId) -> bool {
-    let table = core.transactions.get_or_insert_default();
+fn is_known(shard: &mut Shard, id: TransactionId) -> bool {
+    shard.unlock(id);
+    let table = shard.core.transactions.get_or_insert_default();
     let is_known = table.prepared(id).is_some() || table.applied(id).is_some();
     if !is_known {
         table.refuse(id);

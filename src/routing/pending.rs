@@ -567,8 +567,11 @@ impl Router {
     pub(super) fn end_waiting_of(&mut self, conn: ConnKey) {
         let waits = self.pending.unrouted.values().chain(&self.turns).copied();
         // A write that is still running for a peer goes on, and its reply is kept.
-        let ends =
-            |pending: &Pending| pending.conn == Some(conn) && !matches!(pending.asker, Asker::Peer { .. });
+        let ends = |pending: &Pending| {
+            pending.conn == Some(conn)
+                && !matches!(pending.asker, Asker::Peer { .. })
+                && !matches!(&pending.state, State::Task(task) if task.outlives_client())
+        };
         let is_its = |id: &PendingId| self.pending.get(*id).is_some_and(ends);
         let its: Vec<PendingId> = waits.filter(is_its).collect();
         for id in its {

@@ -83,9 +83,10 @@ impl Permit {
     }
 }
 
-/// Whether a command needs a permit. The steps that follow PREPARE need none: they only carry out a decided outcome.
+/// Whether a command needs a permit. Renewals and the steps that follow PREPARE need none: they start nothing new.
 pub(super) fn needs_permit(command: &Command) -> bool {
-    command.may_write() && !matches!(command.run, Run::InShard(ask) if !matches!(ask, Ask::Prepare))
+    command.may_write()
+        && !matches!(command.run, Run::InShard(ask) if !matches!(ask, Ask::Access | Ask::Stage | Ask::Prepare))
 }
 
 /// The permit of the request that a loop is running.

@@ -134,12 +134,28 @@ impl Router {
         let place = place_of(keys.iter().map(|key| self.route(key.slot)));
         let Some(place) = place else { return self.place_keyless(request) };
         match &request.command.run {
+            _ if keys.len() > 1 && place != Place::Wait && self.needs_commit_protocol(request, keys) => {
+                Place::Several
+            }
             Run::External(external) if place != Place::Wait => self.place_external(request, external, place),
             // It is never forwarded, but clients of the cluster port are redirected to the owner.
             Run::Migrate if matches!(place, Place::Peer(_)) && request.door == PortKind::Cluster => place,
             Run::Migrate if place != Place::Wait => Place::Several,
             _ => place,
         }
+    }
+
+    /// Whether an atomic command writes to keys of several shards. Each shard has its own log and replicas, so a crash could
+    /// split such a command even if one node serves all of them.
+    fn needs_commit_protocol(&self, request: &Request<'_>, keys: &[Key<'_>]) -> bool {
+        let shard_of = |key: &Key<'_>| self.node.store.shard_of(key.slot);
+        request.command.spread == Spread::Together
+            && request.command.may_write()
+            && !matches!(request.command.run, Run::Migrate)
+            && request.door != PortKind::Cluster
+            && self.has_replicas()
+            && self.topology.uses_capacity()
+            && keys.iter().any(|key| shard_of(key) != shard_of(&keys[0]))
     }
 
     fn place_atomic(&self, request: &Request<'_>, keys: &[Key<'_>]) -> Place {

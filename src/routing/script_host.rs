@@ -36,7 +36,7 @@ const WANTS_LIMIT: usize = 10_000;
 /// How often a script that misses something is looked at before it ends.
 const CHECKS: u32 = 100;
 
-const CHANGES_ALL: CommandError = CommandError::other(
+pub(super) const CHANGES_ALL: CommandError = CommandError::other(
     "ERR A script that uses keys of several nodes cannot use a command that changes all keys, or finds keys by patterns",
 );
 

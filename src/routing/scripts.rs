@@ -126,6 +126,20 @@ pub(super) struct Prepared<'a> {
     pub(super) rules: Rules,
 }
 
+impl Prepared<'_> {
+    /// Detaches the script from the memory of its arguments. [`Prepared::with_args`] gives them back.
+    pub(super) fn without_args(self) -> Prepared<'static> {
+        let none = Args::new(&[], &[]);
+        Prepared { what: self.what, keys: none, argv: none, rules: self.rules }
+    }
+
+    /// The script with the arguments of the command for which it was prepared.
+    pub(super) fn with_args(self, args: Args<'_>) -> Prepared<'_> {
+        let end = 3 + count_of_keys(args).unwrap_or(0);
+        Prepared { what: self.what, keys: args.slice(3..end), argv: args.slice(end..), rules: self.rules }
+    }
+}
+
 enum What {
     Script(Sha, Arc<[u8]>),
     /// The library, and the function.

@@ -221,8 +221,13 @@ impl Router {
         let is_part = |place: &usize| apart.iter().all(|(other, _)| other != place);
         let first = (0..transaction.calls.len()).find(is_part).unwrap_or(0);
         if are_joined {
-            if transaction.calls.iter().any(|call| call.is_of_all() && call.command.spread != Spread::Cursor)
-            {
+            // With locks, a transaction can read all keys, but not change them.
+            let is_refused = |call: &Call<'_>| {
+                call.is_of_all()
+                    && call.command.spread != Spread::Cursor
+                    && (call.command.may_write() || !self.topology.uses_capacity())
+            };
+            if transaction.calls.iter().any(is_refused) {
                 return Err(ALL_AND_SOME);
             }
             if transaction.calls.len() > 1 && transaction.calls.iter().any(Call::finds_keys) {

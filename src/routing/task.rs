@@ -45,6 +45,13 @@ pub(super) struct Task {
 
 type Run = Pin<Box<dyn Future<Output = Answer>>>;
 
+impl Task {
+    /// Whether it runs to its end even if its client disconnects.
+    pub(super) fn outlives_client(&self) -> bool {
+        self.desk.outlives_client.get()
+    }
+}
+
 impl fmt::Debug for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Task").field("follows", &self.follows).finish_non_exhaustive()
@@ -71,6 +78,8 @@ struct Desk {
     ending: Cell<Option<Ending>>,
     /// It is its turn, or its time has come.
     may_go_on: Cell<bool>,
+    /// The task runs to its end even if its client disconnects.
+    outlives_client: Cell<bool>,
 }
 
 type Wish = Box<dyn FnOnce(&mut Router, PendingId)>;
@@ -312,6 +321,11 @@ impl Steps {
         poll_fn(|_| is_there(self).map_or(Poll::Pending, Poll::Ready)).await
     }
 
+    /// Makes the task run to its end even if its client disconnects.
+    pub(super) fn outlive_client(&self) {
+        self.0.outlives_client.set(true);
+    }
+
     /// Lets the loop do other things first.
     pub(super) async fn turn(&self) {
         self.0.may_go_on.set(false);
@@ -436,7 +450,7 @@ impl Router {
     }
 
     /// Lets a task go on: at once, or behind those that run.
-    fn wake(&mut self, id: PendingId) {
+    pub(super) fn wake(&mut self, id: PendingId) {
         if self.awake.back() != Some(&id) {
             self.awake.push_back(id);
         }

@@ -1,9 +1,11 @@
-//! Commands that need the values of several nodes together: fetched, run on copies, and applied as one.
+//! Commands that need the values of several shards together.
 //!
-//! All values are fetched to the node that was asked, and the commands run on these copies ([`Scratch`]). What only reads
-//! is answered. The effects of others become a [transaction](super::coordinator), on the condition that each key still has
-//! the value that was fetched; if one has not, all begins anew. If whoever waits for it is to wait no more before that,
-//! nothing is changed.
+//! Scripts and writes run with [locks](super::locking). The rest of this module is for the other cases: single reads, `SORT`
+//! with patterns, and everything during an upgrade, since older nodes cannot lock.
+//!
+//! All values are fetched, and the commands run on these copies ([`Scratch`]). Their effects become a
+//! [transaction](super::coordinator) on the condition that each key still has the value that was fetched. Otherwise the
+//! commands start over.
 //!
 //! Where a command reads keys that it finds by the values of its own ([`external`](crate::commands::external)), these are
 //! made of the copies, and what they hold is fetched next.
@@ -20,6 +22,7 @@ use super::{
     clients::Ending,
     combine::body,
     coordinator::{Outcome, OwnedCall, Plan, carry_out},
+    locking,
     pending::Answer,
     released,
     scan::NONSENSE,
@@ -76,11 +79,30 @@ const GO_ON_CHANGING: CommandError = CommandError::other(
      common hash tag, as in {tag}key",
 );
 
-/// Runs a command on copies of the values of its keys.
+/// Runs a command whose keys are in several shards.
 pub(super) async fn together(steps: Steps, request: Arc<Owned>) -> Answer {
-    let call = OwnedCall { command: request.command, args: request.args.clone(), db: request.db };
     let mut written = LogPositions::new();
-    match run_together(&steps, &request, &[call], &[], &mut written).await {
+    let result = run_together(&steps, &request, &[call_of(&request)], &[], &mut written).await;
+    answer(&request, result, written)
+}
+
+/// Runs a command with locks, wherever its keys are.
+pub(super) async fn with_locks(steps: Steps, request: Arc<Owned>) -> Answer {
+    let mut written = LogPositions::new();
+    let result = locking::run(&steps, &request, &[call_of(&request)], &[], &mut written).await;
+    answer(&request, result, written)
+}
+
+fn call_of(request: &Owned) -> OwnedCall {
+    OwnedCall { command: request.command, args: request.args.clone(), db: request.db }
+}
+
+fn answer(
+    request: &Owned,
+    result: Result<(Vec<Vec<u8>>, Recorder), Failed>,
+    written: LogPositions,
+) -> Answer {
+    match result {
         Ok((replies, recorder)) => Answer { reply: recorder.attach(replies.concat()), written, walked: None },
         Err(Failed::Ended(ending)) => ending.reply(request.resp).into(),
         Err(Failed::Refused(answer)) => answer,
@@ -120,6 +142,9 @@ pub(super) async fn run_together(
 ) -> Result<(Vec<Vec<u8>>, Recorder), Failed> {
     let is_alone = calls.len() == 1 && conditions.is_empty();
     learn(steps, request, calls).await;
+    if locking::is_suited(calls) && steps.with(|router, _| router.topology.uses_capacity()).await {
+        return locking::run(steps, request, calls, conditions, written).await;
+    }
     let mut bytes = 0;
     for attempt in 0..ATTEMPTS {
         let copies = fetch(steps, request, calls).await?;

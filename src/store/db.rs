@@ -111,6 +111,11 @@ impl<'a> Db<'a> {
         Self { locked, number, now, retry_at: None, access, lookups: Lookups::default() }
     }
 
+    /// How it marks the keys that are used.
+    pub fn access(&self) -> Access {
+        self.access
+    }
+
     /// What the look-ups so far have found.
     pub fn lookups(&self) -> &Lookups {
         &self.lookups

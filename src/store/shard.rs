@@ -119,6 +119,8 @@ pub struct Core {
     pub transactions: Option<Box<Transactions>>,
     /// The rules by which its keys get their slots; `None` if there never was one.
     pub(super) slot_rules: Option<Box<ShardRules>>,
+    /// Whether all keys are in slot 0, whatever their names: see [`Shard::with_one_table`].
+    pub(super) has_one_table: bool,
     /// Changes since the start.
     pub changes: u64,
     /// Keys with a deadline, by database.
@@ -224,6 +226,7 @@ impl Shard {
             last_mark: 0,
             transactions: None,
             slot_rules: None,
+            has_one_table: false,
             changes: 0,
             deadlines: [0; DATABASES as usize],
             dated: None,
@@ -238,6 +241,13 @@ impl Shard {
         let mut databases: [_; DATABASES as usize] = Default::default();
         databases[0] = Some(Box::new(Database::new(slots)));
         Self { core, first_slot: id.0 * slots, slots, seed, fullest: Cell::new(0), databases }
+    }
+
+    /// An empty shard for temporary copies of any keys. It is cheap to create, since all keys share one table.
+    pub fn with_one_table(seed: u64) -> Self {
+        let mut shard = Self::with_seed(ShardId(0), 1, seed);
+        shard.core.has_one_table = true;
+        shard
     }
 
     /// Its slots.

@@ -187,7 +187,11 @@ impl Core {
 
     /// The key as its shard has it.
     pub(super) fn key<'a>(&self, bytes: &'a [u8], seed: u64) -> Key<'a> {
-        let slot = self.slot_rules.as_ref().map_or_else(|| slot(bytes), |rules| rules.in_force.slot(bytes));
+        let slot = match &self.slot_rules {
+            Some(rules) => rules.in_force.slot(bytes),
+            None if self.has_one_table => 0,
+            None => slot(bytes),
+        };
         Key { bytes, hash: hash(bytes, seed), slot }
     }
 

@@ -14,7 +14,10 @@ use ringfort_protocol::OwnedArgs;
 use rustc_hash::FxBuildHasher;
 use serde::{Deserialize, Serialize};
 
-use super::shard::{Core, Role};
+use super::{
+    locks::Locks,
+    shard::{Core, Role, Shard},
+};
 
 /// Transactions that one shard may have in its table. One more is told to try again.
 pub const TRANSACTIONS_LIMIT: usize = 100_000;
@@ -91,6 +94,9 @@ pub struct Transactions {
     all: Option<TransactionId>,
     /// What is refused of each coordinator, however late it comes.
     refused: HashMap<Coordinator, Refused, FxBuildHasher>,
+    pub(super) locks: Locks,
+    /// The large values that each transaction has staged for its commit. Like a prepared transaction, they are replicated.
+    staged: BTreeMap<TransactionId, Box<Shard>>,
 }
 
 /// The numbers of refused transactions.
@@ -122,26 +128,55 @@ impl Transactions {
         self.applied.iter_mut()
     }
 
-    /// Whether a prepared transaction holds the keys with this hash.
+    /// The locks of transactions that have not prepared yet.
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    /// The staged values of a transaction, in a shard of their own that is created if need be.
+    pub fn stage(&mut self, id: TransactionId, hash_seed: u64) -> &mut Shard {
+        self.staged.entry(id).or_insert_with(|| Box::new(Shard::with_one_table(hash_seed)))
+    }
+
+    /// The staged values of a transaction, if it has any.
+    pub fn staged_mut(&mut self, id: TransactionId) -> Option<&mut Shard> {
+        self.staged.get_mut(&id).map(|staged| &mut **staged)
+    }
+
+    /// The staged values of all transactions.
+    pub fn all_staged(&self) -> impl Iterator<Item = (TransactionId, &Shard)> {
+        self.staged.iter().map(|(id, staged)| (*id, &**staged))
+    }
+
+    /// Whether a transaction has locked or reserved the keys with this hash.
     #[inline]
     pub fn holds(&self, hash: u32) -> bool {
-        self.all.is_some() || self.keys.contains_key(&hash)
+        self.all.is_some() || self.keys.contains_key(&hash) || self.locks.holds(hash)
     }
 
     /// Whether there is room for one more.
     pub fn has_room(&self) -> bool {
-        self.prepared.len() + self.applied.len() < TRANSACTIONS_LIMIT
+        self.prepared.len() + self.applied.len() + self.locks.len() < TRANSACTIONS_LIMIT
     }
 
-    /// Which transactions hold something that another one needs.
-    pub fn holders(&self, needed: &Held) -> Vec<(&TransactionId, &Prepared)> {
-        let ids: Vec<&TransactionId> = match needed {
-            Held::All => self.prepared.keys().collect(),
+    /// The age and the id of the oldest transaction other than `id` that holds any of the needed keys.
+    pub fn oldest_holder(&self, id: TransactionId, needed: &Held) -> Option<(u64, TransactionId)> {
+        let prepared = |id: &TransactionId| self.prepared.get(id).map(|prepared| (prepared.age, *id));
+        let is_other = |holder: &(u64, TransactionId)| holder.1 != id;
+        match needed {
+            Held::All => self
+                .prepared
+                .keys()
+                .filter_map(prepared)
+                .chain(self.locks.all_holders())
+                .filter(is_other)
+                .min(),
             Held::Keys(hashes) => {
-                self.all.iter().chain(hashes.iter().filter_map(|hash| self.keys.get(hash))).collect()
+                let reserving = self.all.iter().chain(hashes.iter().filter_map(|hash| self.keys.get(hash)));
+                let locking = hashes.iter().filter_map(|hash| self.locks.holder(*hash));
+                reserving.filter_map(prepared).chain(locking).filter(is_other).min()
             }
-        };
-        ids.into_iter().filter_map(|id| self.prepared.get_key_value(id)).collect()
+        }
     }
 
     /// Refuses a transaction from now on.
@@ -157,6 +192,11 @@ impl Transactions {
     pub fn refuses(&self, id: TransactionId) -> bool {
         let is_refused = |of: &Refused| id.number <= of.all_to || of.numbers.contains(&id.number);
         self.refused.get(&id.by).is_some_and(is_refused)
+    }
+
+    /// Whether a transaction was refused by its own number, not merely as one of many old ones.
+    pub fn has_refused(&self, id: TransactionId) -> bool {
+        self.refused.get(&id.by).is_some_and(|of| of.numbers.contains(&id.number))
     }
 
     /// Forgets those that only read: another node was asked to hold their keys.
@@ -196,7 +236,11 @@ impl Transactions {
     }
 
     fn is_empty(&self) -> bool {
-        self.prepared.is_empty() && self.applied.is_empty() && self.refused.is_empty()
+        self.prepared.is_empty()
+            && self.applied.is_empty()
+            && self.refused.is_empty()
+            && self.locks.is_unused()
+            && self.staged.is_empty()
     }
 }
 
@@ -209,7 +253,7 @@ impl Core {
 
     /// Whether open transactions hold any keys, at the primary.
     pub fn is_any_held(&self) -> bool {
-        let holds = |table: &Transactions| !table.prepared.is_empty();
+        let holds = |table: &Transactions| !table.prepared.is_empty() || !table.locks.is_empty();
         self.transactions.as_ref().is_some_and(|table| self.role == Role::Primary && holds(table))
     }
 
@@ -224,13 +268,22 @@ impl Core {
         table.let_go(id);
         applied.replies = applied.replies.filter(|replies| replies.len() <= REPLIES_LIMIT);
         table.applied.insert(id, applied);
+        self.drop_staged(id);
     }
 
     /// Lets the keys of a transaction go that is not to be applied. Returns whether it held any.
     pub fn release(&mut self, id: TransactionId) -> bool {
         let was_prepared = self.transactions.as_mut().is_some_and(|table| table.let_go(id).is_some());
+        self.drop_staged(id);
         self.drop_empty_table();
         was_prepared
+    }
+
+    /// Hands the staged values of a transaction to the thread that frees memory.
+    fn drop_staged(&mut self, id: TransactionId) {
+        if let Some(mut staged) = self.transactions.as_mut().and_then(|table| table.staged.remove(&id)) {
+            self.cleared.extend(staged.clear(None));
+        }
     }
 
     /// Forgets a transaction that all of its shards have applied. Returns whether it was known.
@@ -253,7 +306,6 @@ mod tests {
     use ringfort_cluster::{Incarnation, NodeId};
 
     use super::*;
-    use crate::store::Shard;
 
     fn id(number: u64) -> TransactionId {
         let member = Member { node: NodeId([3; 20]), incarnation: Incarnation(9) };
@@ -294,13 +346,13 @@ mod tests {
         let mut core = primary();
         core.prepare(id(1), holding(keys(&[5])));
         let table = core.transactions.as_ref().unwrap();
-        assert_eq!(table.holders(&keys(&[4, 6])).len(), 0);
-        assert_eq!(table.holders(&keys(&[4, 5])).len(), 1);
-        assert_eq!(table.holders(&Held::All).len(), 1);
+        assert_eq!(table.oldest_holder(id(9), &keys(&[4, 6])), None);
+        assert_eq!(table.oldest_holder(id(9), &keys(&[4, 5])), Some((0, id(1))));
+        assert_eq!(table.oldest_holder(id(9), &Held::All), Some((0, id(1))));
         core.release(id(1));
         core.prepare(id(2), holding(Held::All));
         assert!(core.is_held(1));
-        assert_eq!(core.transactions.as_ref().unwrap().holders(&keys(&[4])).len(), 1);
+        assert_eq!(core.transactions.as_ref().unwrap().oldest_holder(id(9), &keys(&[4])), Some((0, id(2))));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 31] = [
+pub(super) static INTERNAL: [&Command; 37] = [
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,
@@ -83,6 +83,12 @@ pub(super) static INTERNAL: [&Command; 31] = [
     &super::streams::CHECK,
     &super::transactions::MARK,
     &super::transactions::REQUEST,
+    &super::transactions::shard::ACCESS,
+    &super::transactions::shard::PROBE,
+    &super::transactions::shard::STAGE,
+    &super::transactions::shard::RENEW,
+    &super::transactions::shard::UNLOCK,
+    &super::transactions::shard::PREPARE_LOCKED,
     &super::transactions::shard::PREPARE,
     &super::transactions::shard::COMMIT,
     &super::transactions::shard::RELEASE,

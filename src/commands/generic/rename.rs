@@ -1,6 +1,6 @@
 //! Commands that move or copy a value to another key.
 //!
-//! On one node they are atomic, even between shards. [`super::carry`] has the steps for keys on different nodes.
+//! They are atomic wherever their keys are. Over several shards they run as a transaction, on a copy of the value.
 
 use ringfort_protocol::Args;
 
@@ -13,9 +13,6 @@ use crate::{
     store::{DATABASES, Edit, Taken},
 };
 
-/// Not atomic if the keys live on different nodes: for a moment, both have the value. The source is removed only if it
-/// is unchanged since it was copied; otherwise it is copied again. If it keeps changing, the command fails and removes
-/// what it has placed at the destination.
 pub(super) const RENAME: Command = Command {
     name: "rename",
     summary: "Gives a key another name; what had that name is removed",
@@ -36,7 +33,6 @@ pub(super) const RENAME: Command = Command {
     ..Command::BASE
 };
 
-/// Between nodes, it works like [`RENAME`].
 pub(super) const RENAMENX: Command = Command {
     name: "renamenx",
     summary: "Gives a key another name if none has that name",
@@ -53,7 +49,6 @@ pub(super) const RENAMENX: Command = Command {
     ..RENAME
 };
 
-/// Not atomic if the keys live on different nodes: the source may change before the copy is in place.
 pub(super) const COPY: Command = Command {
     name: "copy",
     summary: "Copies a value, with its deadline, to another key",

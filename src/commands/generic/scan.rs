@@ -12,7 +12,7 @@ use crate::{
         Acl, Command, CommandError, Done, Flags, Reply, Run, Spread,
         scan::{self, Options},
     },
-    store::{Point, Shard},
+    store::{Kind, Point, Shard},
 };
 
 /// Maximum number of keys that one call visits, whatever its COUNT. That takes some milliseconds.
@@ -78,6 +78,11 @@ impl<'a> Scan<'a> {
     /// How many keys it visits.
     pub(crate) fn count(&self) -> usize {
         self.options.count.min(VISITS_LIMIT)
+    }
+
+    /// Whether it returns a key with this name and type.
+    pub(crate) fn wants(&self, name: &[u8], kind: Kind) -> bool {
+        self.options.wants_key(name, kind)
     }
 
     /// Visits keys of a shard from a point on, up to the number that is left. Returns the point at which the next call

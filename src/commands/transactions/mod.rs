@@ -6,8 +6,13 @@
 //!
 //! Where the keys are in several shards, each shard's [part](shard) is prepared first, and then applied.
 
+pub mod access;
+pub mod excerpt;
 pub mod request;
 pub mod shard;
+pub mod staging;
+pub mod vote;
+pub mod workspace;
 
 use self::request::Mark;
 pub(crate) use self::request::REQUEST;

@@ -116,7 +116,7 @@ pub struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// The keys that it may use, each with its database: some commands name another one.
-    pub fn touched(&self) -> impl Iterator<Item = (u8, &'a [u8])> {
+    pub fn touched(&self) -> impl Iterator<Item = (u8, &'a [u8])> + use<'a> {
         let Self { command, args, db } = *self;
         command.names(args).map(move |name| (db, name)).chain(self.in_other_db())
     }

@@ -9,9 +9,9 @@ use ringfort_cluster::{ShardId, Version, codec};
 use ringfort_protocol::{Args, OwnedArgs};
 use serde::{Deserialize, Serialize};
 
-use super::REQUEST;
+use super::{REQUEST, staging};
 use crate::{
-    commands::{Command, CommandError, Cx, Done, Flags, Run},
+    commands::{Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec, Run},
     store::{
         Key,
         log::put_record,
@@ -22,6 +22,15 @@ use crate::{
 /// What the primary of a shard is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ask {
+    /// To lock keys, read them, and run a command on them: see [`access`](super::access).
+    Access,
+    /// To apply and log a part of a [staged](staging) value. `transaction.stage shard id records`.
+    Stage,
+    /// To put off the expiry of a transaction's locks. `transaction.renew shard id`.
+    Renew,
+    /// To release the locks of a transaction that has written nothing, and vote on whether they have lasted until now.
+    /// `transaction.unlock shard id`.
+    Unlock,
     /// To hold the keys, if the transaction can be applied. `transaction.prepare shard id terms request`.
     Prepare,
     /// To apply it: all of its shards have it prepared. Replies with the replies to its commands. `transaction.commit shard
@@ -49,8 +58,22 @@ const ASK: Command = Command {
     ..Command::BASE
 };
 
+/// A request that runs at most once. A duplicate could restore a lock that the shard has dropped, or stage a part twice.
+const ASK_ONCE: Command = Command { flags: Flags::WRITE.and(Flags::SKIP_SLOWLOG), ..ASK };
+
 pub(crate) static PREPARE: Command =
     Command { name: "transaction.prepare", run: Run::InShard(Ask::Prepare), ..ASK };
+/// Like [`PREPARE`], but the vote is *no* unless the transaction still holds its locks.
+pub(crate) static PREPARE_LOCKED: Command =
+    Command { name: "transaction.prepare.locked", run: Run::InShard(Ask::Prepare), ..ASK };
+pub(crate) static ACCESS: Command =
+    Command { name: "transaction.access", arity: -4, run: Run::InShard(Ask::Access), ..ASK_ONCE };
+pub(crate) static STAGE: Command =
+    Command { name: "transaction.stage", arity: 4, run: Run::InShard(Ask::Stage), ..ASK_ONCE };
+pub(crate) static RENEW: Command =
+    Command { name: "transaction.renew", run: Run::InShard(Ask::Renew), ..ASK };
+pub(crate) static UNLOCK: Command =
+    Command { name: "transaction.unlock", run: Run::InShard(Ask::Unlock), ..ASK };
 pub(crate) static COMMIT: Command =
     Command { name: "transaction.commit", run: Run::InShard(Ask::Commit), ..ASK };
 pub(crate) static RELEASE: Command =
@@ -74,6 +97,19 @@ pub(crate) static IN_THE_WAY: Command = Command {
 };
 pub(crate) static FORGET: Command =
     Command { name: "transaction.forget", run: Run::InShard(Ask::Forget), ..ASK };
+
+/// `transaction.probe key`: replies once the key is served, and neither reads it nor marks it as used.
+pub(crate) static PROBE: Command = Command {
+    name: "transaction.probe",
+    arity: 2,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::at(1, KeyFlags::RO)],
+    run: Run::Data(|cx, _| {
+        cx.out.ok();
+        Ok(Done::Read)
+    }),
+    ..Command::BASE
+};
 
 /// What holds for all parts of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +186,8 @@ pub fn terms_of(logged: Args<'_>) -> Option<Terms> {
 }
 
 /// What the log of a shard has of transactions.
-pub(in crate::commands) static EFFECTS: [&Command; 4] = [&PREPARED, &APPLIED, &RELEASED, &FORGOTTEN];
+pub(in crate::commands) static EFFECTS: [&Command; 6] =
+    [&PREPARED, &APPLIED, &RELEASED, &FORGOTTEN, &staging::STAGED, &staging::INSTALL];
 
 const EFFECT: Command = Command { arity: -2, flags: Flags::WRITE, ..Command::BASE };
 
@@ -201,7 +238,8 @@ static FORGOTTEN: Command = Command {
     ..EFFECT
 };
 
-const UNREADABLE: CommandError = CommandError::other("ERR a record of a transaction cannot be read");
+pub(super) const UNREADABLE: CommandError =
+    CommandError::other("ERR a record of a transaction cannot be read");
 
 fn id(args: Args<'_>) -> Result<TransactionId, CommandError> {
     codec::decode(args.at(1)).map_err(|_| UNREADABLE)
@@ -231,6 +269,7 @@ pub fn forgotten(id: TransactionId) -> [Vec<u8>; 2] {
 /// The records that rebuild the table of a shard.
 pub fn records(table: &mut Transactions) -> Vec<u8> {
     let mut records = Vec::new();
+    table.all_staged().for_each(|(id, staged)| staging::rebuild(id, staged, &mut records));
     for (_, prepared) in table.all_prepared().filter(|(_, prepared)| !prepared.only_reads) {
         put_record(&mut records, 0, prepared.request.as_args().iter());
     }

@@ -2,6 +2,7 @@
 
 mod eviction;
 mod fencing;
+mod locking;
 mod released;
 mod scripts;
 mod slot_rule;

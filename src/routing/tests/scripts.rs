@@ -7,7 +7,7 @@ use crate::commands::{find, transactions::request::Call};
 
 impl Cluster {
     /// Runs a script, with workers doing what they are given.
-    fn eval(&mut self, node: usize, script: &str, keys: &[&str], rest: &[&str]) -> String {
+    pub(super) fn eval(&mut self, node: usize, script: &str, keys: &[&str], rest: &[&str]) -> String {
         self.begin_eval(node, script, keys, rest);
         self.finish_eval(node)
     }

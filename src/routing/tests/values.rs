@@ -68,15 +68,27 @@ fn what_is_sent_behind_a_rename_is_run_behind_it() {
     assert_eq!(cluster.under_way(), 0);
 }
 
+/// Three nodes during an upgrade from format 3, which has no locks: values are fetched, and compared at the commit.
+fn upgrading() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    let agreed = Topology { format: 3, ..topology(3, 2, |shard| Some(usize::from(shard) % 3)) };
+    for router in &mut cluster.routers {
+        router.node.topology.store(Arc::new(agreed.clone()));
+        router.refresh();
+    }
+    cluster.settle();
+    cluster
+}
+
 /// Whether a node is asked to prepare a part of a transaction that has this key.
 fn prepares(command: &[u8], key: &str) -> bool {
     let has = |word: &str| command.windows(word.len()).any(|part| part == word.as_bytes());
-    has("transaction.prepare\r\n") && has(&format!("\r\n{key}\r\n"))
+    has("transaction.prepare") && has(&format!("\r\n{key}\r\n"))
 }
 
 #[test]
 fn a_write_to_the_source_of_a_rename_is_not_lost() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = upgrading();
     let (source, target) = (key_of(1, 0), key_of(2, 0));
     cluster.run(0, &format!("append {source} v"));
     cluster.feed(0, &format!("rename {source} {target}"));
@@ -96,7 +108,7 @@ fn a_write_to_the_source_of_a_rename_is_not_lost() {
 #[test]
 fn a_rename_of_what_never_rests_ends_and_leaves_nothing_behind() {
     for verb in ["rename", "renamenx"] {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = upgrading();
         let (source, target) = (key_of(1, 0), key_of(2, 0));
         cluster.run(0, &format!("append {source} v"));
         cluster.feed(0, &format!("{verb} {source} {target}"));
@@ -133,6 +145,8 @@ fn a_rename_whose_destination_has_lost_its_node_leaves_both_keys_as_they_were() 
     let reply = cluster.replies(0);
     assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
     cluster.agree(3, served);
+    // The lock at the destination has expired.
+    cluster.routers[2].look_after_transactions();
     assert_eq!(cluster.run(0, &format!("mget {source} {target}")), "*2 $1 v $3 old ");
     assert_eq!(cluster.under_way(), 0);
 }
@@ -181,7 +195,7 @@ fn values_of_several_nodes_are_brought_together() {
 
 #[test]
 fn what_changes_while_values_are_brought_together_is_seen() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = upgrading();
     let (source, target) = (key_of(1, 0), key_of(2, 0));
     cluster.run(0, &format!("rpush {source} a b"));
     cluster.run(0, &format!("rpush {target} z"));

@@ -649,6 +649,13 @@ fn a_wait_that_its_owner_cannot_take_up_ends_when_its_time_is_over() {
 #[test]
 fn who_cannot_be_served_at_once_is_served_as_soon_as_that_is_possible() {
     let (mut cluster, clients) = waiting(1);
+    // Without replicas, a move between two shards of one node needs no commit protocol.
+    for router in &mut cluster.routers {
+        let mut agreed = Topology { version: Version(2), ..Topology::clone(router.topology()) };
+        agreed.settings.replicas = 0;
+        router.node.topology.store(Arc::new(agreed));
+        router.refresh();
+    }
     let (source, target) = (key_of(1, 0), key_of(3, 0));
     cluster.feed_and_settle(clients[0], &format!("blmove {source} {target} left left 0"));
     set_role(&cluster, 3, Role::Sealed);

@@ -66,7 +66,7 @@ mistakes! {
     commit_without_all_votes: Bank, Gentle, [Jitter];
     forget_prepared_transactions: Bank, Tolerable, [Kill];
     prepare_reserved_keys: Bank, Gentle, [Jitter];
-    commit_stale_script: Bank, Gentle, [Jitter];
+    skip_undo: Jobs, Gentle, [Jitter];
     apply_without_record: Bank, Tolerable, [Kill];
     keep_orphaned_reservations: Bank, Tolerable, [Kill];
     resend_executed_writes: Logs, Gentle, [Reset];

@@ -7,6 +7,7 @@ mod disks;
 mod fencing;
 mod heartbeats;
 mod liveness;
+mod locks;
 mod membership;
 mod messages;
 mod names;

@@ -2,6 +2,7 @@
 
 mod bank;
 mod counters;
+mod jobs;
 mod lists;
 mod messages;
 mod registers;
@@ -20,6 +21,7 @@ pub(super) enum Workload {
     /// Lists with blocking consumers.
     Queues,
     Bank,
+    Jobs,
     Messages,
     Tracking,
 }
@@ -31,6 +33,7 @@ impl Workload {
         Self::Logs,
         Self::Queues,
         Self::Bank,
+        Self::Jobs,
         Self::Messages,
         Self::Tracking,
     ];
@@ -42,6 +45,7 @@ impl Workload {
             Self::Logs => lists::run(&run, "log", 0).await,
             Self::Queues => lists::run(&run, "queue", 4).await,
             Self::Bank => bank::run(&run).await,
+            Self::Jobs => jobs::run(&run).await,
             Self::Messages => messages::run(&run).await,
             Self::Tracking => tracking::run(&run).await,
         }

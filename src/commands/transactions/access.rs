@@ -1,0 +1,192 @@
+//! `transaction.access`: the request by which a coordinator locks keys of one shard, reads them, and runs a command on them.
+//!
+//! The request is `transaction.access shard header effects (tag name member)… [command…]`. The response is a
+//! [vote](super::vote) other than *yes*, or an array of strings: a description and records for each key that was read, and then
+//! the [outcome](Outcome) of the command. Keys, values and replies are words of their own, so they are not encoded twice.
+
+use ringfort_cluster::{ShardId, codec};
+use ringfort_protocol::{Args, OwnedArgs, elements};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    excerpt::{Contents, Excerpt},
+    request::Call,
+    shard::{ACCESS, ask},
+};
+use crate::{
+    commands::{Reply, resolve},
+    store::{DATABASES, Kind, objects::list::End, transactions::TransactionId},
+};
+
+/// The words of a request before its reads.
+const HEAD: usize = 4;
+
+/// The fixed part of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// The transaction.
+    pub id: TransactionId,
+    /// When its first attempt began, in Unix milliseconds. Conflicts are decided by it.
+    pub age: u64,
+    /// The time at which its commands run, in Unix milliseconds.
+    pub now: u64,
+    /// The seed for the random choices of the command.
+    pub random: u64,
+    /// It has locked keys of this shard before. If these locks are gone, the vote is *no*.
+    pub has_locks: bool,
+    /// It holds no lock anywhere, so it may also wait for an older transaction.
+    pub may_wait: bool,
+    /// Reads do not mark keys as used.
+    pub silent: bool,
+    /// The command's reply is to be in RESP3.
+    pub resp3: bool,
+}
+
+/// A key to lock and read.
+#[derive(Clone, Copy, Debug)]
+pub struct Read<'a> {
+    /// Its database.
+    pub db: u8,
+    /// Its name.
+    pub name: &'a [u8],
+    /// What to return if its value is large.
+    pub excerpt: Excerpt<'a>,
+}
+
+/// A request.
+#[derive(Debug)]
+pub struct Request<'a> {
+    /// The fixed part.
+    pub header: Header,
+    /// Effects on locked keys that the coordinator has computed since its last request, as log records.
+    pub effects: &'a [u8],
+    /// The keys to lock and read.
+    pub reads: Vec<Read<'a>>,
+    /// A command to run on locked keys.
+    pub call: Option<Call<'a>>,
+}
+
+impl<'a> Request<'a> {
+    /// The words of the request.
+    pub fn encode(&self, shard: ShardId) -> OwnedArgs {
+        let header = codec::encode(&(self.header, self.reads.len(), self.call.map(|call| call.db)));
+        let mut args = ask(&ACCESS, shard, [header.as_slice(), self.effects].into_iter());
+        for Read { db, name, excerpt } in &self.reads {
+            let (tag, member) = match *excerpt {
+                Excerpt::Nothing => (0, &[][..]),
+                Excerpt::Stub => (1, &[][..]),
+                Excerpt::ListEnd(End::Front) => (2, &[][..]),
+                Excerpt::ListEnd(End::Back) => (3, &[][..]),
+                Excerpt::Member(member) => (4, member),
+                Excerpt::NextPart => (5, &[][..]),
+            };
+            [&[*db, tag][..], name, member].into_iter().for_each(|word| args.push(word));
+        }
+        self.call.iter().flat_map(|call| call.args.iter()).for_each(|word| args.push(word));
+        args
+    }
+
+    /// Reads a request. Returns `None` if it is malformed.
+    pub fn parse(args: Args<'a>) -> Option<Self> {
+        let (header, count, db): (Header, usize, Option<u8>) = codec::decode(args.get(2)?).ok()?;
+        let end = count.checked_mul(3)?.checked_add(HEAD).filter(|end| *end <= args.len())?;
+        let read = |at: usize| {
+            let &[db @ 0..DATABASES, tag] = args.at(at) else { return None };
+            let excerpt = match tag {
+                0 => Excerpt::Nothing,
+                1 => Excerpt::Stub,
+                2 => Excerpt::ListEnd(End::Front),
+                3 => Excerpt::ListEnd(End::Back),
+                4 => Excerpt::Member(args.at(at + 2)),
+                5 => Excerpt::NextPart,
+                _ => return None,
+            };
+            Some(Read { db, name: args.at(at + 1), excerpt })
+        };
+        let reads = (HEAD..end).step_by(3).map(read).collect::<Option<_>>()?;
+        let words = args.slice(end..);
+        let call = match db {
+            None => None,
+            Some(db) if db < DATABASES && !words.is_empty() => {
+                Some(Call { command: resolve(words).ok()?, args: words, db })
+            }
+            Some(_) => return None,
+        };
+        Some(Self { header, effects: args.at(3), reads, call })
+    }
+}
+
+/// A keyspace event, as the message that announces it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notification {
+    /// The key that the event is about.
+    pub key: Vec<u8>,
+    /// The channel of the message.
+    pub channel: Vec<u8>,
+    /// The text of the message.
+    pub text: Vec<u8>,
+}
+
+/// The result of a command that has run on uncommitted data. None of it is published or counted before the commit.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// Its reply.
+    pub reply: Vec<u8>,
+    /// Its effects, as log records.
+    pub effects: Vec<u8>,
+    /// Its look-ups that have found a key, and those that have not.
+    pub lookups: (u64, u64),
+    /// The type of each [key of the command](Call::touched) afterwards; `None` if the key does not exist.
+    pub kinds: Vec<Option<Kind>>,
+    /// Its keyspace events.
+    pub notifications: Vec<Notification>,
+}
+
+/// The response to a request whose locks were granted.
+#[derive(Debug, Default)]
+pub struct Response {
+    /// For each read, what the records are, and the records.
+    pub values: Vec<(Contents, Vec<u8>)>,
+    /// The result of the command, if there was one.
+    pub outcome: Option<Outcome>,
+}
+
+impl Response {
+    /// Writes the response as a reply.
+    pub fn write(&self, out: &mut Reply) {
+        let rest = self.outcome.as_ref().map_or(0, |outcome| 3 + 3 * outcome.notifications.len());
+        out.array(2 * self.values.len() + rest);
+        for (contents, records) in &self.values {
+            out.bulk(&codec::encode(contents));
+            out.bulk(records);
+        }
+        let Some(outcome) = &self.outcome else { return };
+        out.bulk(&codec::encode(&(outcome.lookups, &outcome.kinds)));
+        out.bulk(&outcome.reply);
+        out.bulk(&outcome.effects);
+        for Notification { key, channel, text } in &outcome.notifications {
+            [key, channel, text].into_iter().for_each(|word| out.bulk(word));
+        }
+    }
+
+    /// Reads the response to a request with this many reads. Returns `None` if it is malformed.
+    pub fn parse(reply: &[u8], reads: usize) -> Option<Self> {
+        let mut words = elements(reply)?.filter_map(|element| {
+            let start = element.iter().position(|byte| *byte == b'\n')? + 1;
+            element.strip_suffix(b"\r\n")?.get(start..)
+        });
+        let mut response = Self::default();
+        for _ in 0..reads {
+            response.values.push((codec::decode(words.next()?).ok()?, words.next()?.to_vec()));
+        }
+        let Some(figures) = words.next() else { return Some(response) };
+        let (lookups, kinds) = codec::decode(figures).ok()?;
+        let mut next = || words.next().map(<[u8]>::to_vec);
+        let (reply, effects, mut notifications) = (next()?, next()?, Vec::new());
+        while let Some(key) = next() {
+            notifications.push(Notification { key, channel: next()?, text: next()? });
+        }
+        response.outcome = Some(Outcome { reply, effects, lookups, kinds, notifications });
+        Some(response)
+    }
+}

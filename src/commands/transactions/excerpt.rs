@@ -1,0 +1,210 @@
+//! Excerpts: small stand-ins for large values.
+//!
+//! A command with keys on several nodes runs at the coordinator. Many such commands need little of a large value: `LMOVE` one
+//! element, `DEL` only its existence. An excerpt has the type and the deadline of the value, and the elements that the command
+//! looks at. The command's own handler runs on it, with the reply, events and effects that it would have on the whole value.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::request::Call;
+use crate::{
+    commands::{KeyFlags, parse, rebuild},
+    store::{
+        Kind, Value,
+        copy::{Part, Sent},
+        log::put_record,
+        objects::{
+            list::{End, ListRef},
+            set::SetRef,
+        },
+    },
+};
+
+/// A value of up to this many bytes is sent as a whole with its lock, which saves a round trip for each command on it.
+const SMALL_BYTES: usize = 512;
+
+/// A part of a large value ends after this many bytes of records.
+const PART_BYTES: usize = 128 << 10;
+
+/// What the primary returns of a value that is not small.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Excerpt<'a> {
+    /// No records.
+    Nothing,
+    /// A value of the same type with one empty element.
+    Stub,
+    /// Of a list, the element at this end, and another one if the list has more. Otherwise a stub.
+    ListEnd(End),
+    /// Of a set, this member if it has it, and another one if it has others. Otherwise a stub.
+    Member(&'a [u8]),
+    /// The next part of the whole value.
+    NextPart,
+}
+
+/// What the records of a key are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Contents {
+    /// The key does not exist, and there are no records.
+    Missing,
+    /// The whole value, or its last part.
+    Whole,
+    /// An excerpt, or a part that others follow.
+    Partial {
+        /// The memory that the whole value takes.
+        bytes: usize,
+    },
+}
+
+/// How much of a value a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need<'a> {
+    /// An excerpt.
+    Excerpt(Excerpt<'a>),
+    /// A stub. If the command changes the key at all, it replaces or removes the whole value.
+    Overwrite,
+    /// The whole value.
+    Whole,
+}
+
+impl<'a> Need<'a> {
+    /// The excerpt that meets the need, if one does.
+    pub fn excerpt(self) -> Option<Excerpt<'a>> {
+        match self {
+            Self::Excerpt(excerpt) => Some(excerpt),
+            Self::Overwrite => Some(Excerpt::Stub),
+            Self::Whole => None,
+        }
+    }
+}
+
+/// How much a command needs of each of its keys, by database and name.
+pub fn needs<'a>(call: &Call<'a>) -> BTreeMap<(u8, &'a [u8]), Need<'a>> {
+    let Call { command, args, db } = *call;
+    let mut needs = BTreeMap::new();
+    let mut add = |key: (u8, &'a [u8]), need: Need<'a>| {
+        let known = needs.entry(key).or_insert(need);
+        if *known != need {
+            *known = Need::Whole;
+        }
+    };
+    for spec in command.keys {
+        let is_source = spec.flags.has(KeyFlags::ACCESS);
+        let need = match command.name {
+            "lmove" | "blmove" if is_source && parse::is(args.at(3), "left") => {
+                Need::Excerpt(Excerpt::ListEnd(End::Front))
+            }
+            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+                Need::Excerpt(if is_source { Excerpt::ListEnd(End::Back) } else { Excerpt::Stub })
+            }
+            "smove" => Need::Excerpt(Excerpt::Member(args.at(3))),
+            "exists" | "touch" | "type" => Need::Excerpt(Excerpt::Stub),
+            _ if !is_source && (spec.flags.has(KeyFlags::OW) || spec.flags.has(KeyFlags::RM)) => {
+                Need::Overwrite
+            }
+            _ => Need::Whole,
+        };
+        spec.indices(args).for_each(|index| add((db, args.at(index)), need));
+    }
+    if let Some(key) = call.in_other_db() {
+        add(key, if command.name == "copy" { Need::Overwrite } else { Need::Whole });
+    }
+    needs
+}
+
+/// A stored value that is being read.
+#[derive(Clone, Copy)]
+pub struct Stored<'a> {
+    /// The database of its key.
+    pub db: u8,
+    /// The name of its key.
+    pub name: &'a [u8],
+    /// The value.
+    pub value: Value<'a>,
+    /// Its deadline in Unix milliseconds.
+    pub deadline: Option<u64>,
+    /// The memory that it takes.
+    pub bytes: usize,
+}
+
+impl Stored<'_> {
+    /// The records of the whole value if it is small, or else of the excerpt. `transfer` is the progress of a value that is
+    /// sent in parts.
+    pub fn read(&self, excerpt: Excerpt<'_>, transfer: &mut Option<Sent>) -> (Contents, Vec<u8>) {
+        let Self { db, name, value, deadline, bytes } = *self;
+        let mut records = Vec::new();
+        if excerpt == Excerpt::NextPart && transfer.is_none() {
+            *transfer = Part::begin(db, name, value).map(|part| part.sent);
+        }
+        let contents = match (excerpt, transfer.as_mut()) {
+            (Excerpt::Nothing, _) if bytes > SMALL_BYTES => return (Contents::Partial { bytes }, records),
+            (Excerpt::NextPart, Some(sent)) => {
+                while rebuild::next_part(name, value, sent, &mut |effect| put(&mut records, db, effect)) {
+                    if records.len() >= PART_BYTES {
+                        return (Contents::Partial { bytes }, records);
+                    }
+                }
+                *transfer = None;
+                Contents::Whole
+            }
+            _ if bytes <= SMALL_BYTES || excerpt == Excerpt::NextPart => {
+                rebuild::rebuild(name, value, &mut |effect| put(&mut records, db, effect));
+                Contents::Whole
+            }
+            _ => {
+                self.put_excerpt(excerpt, &mut records);
+                Contents::Partial { bytes }
+            }
+        };
+        if let Some(deadline) = deadline {
+            put(&mut records, db, &[b"PEXPIREAT", name, itoa::Buffer::new().format(deadline).as_bytes()]);
+        }
+        (contents, records)
+    }
+
+    fn put_excerpt(&self, excerpt: Excerpt<'_>, records: &mut Vec<u8>) {
+        let Self { db, name, value, .. } = *self;
+        let mut add = |effect: &[&[u8]]| put(records, db, effect);
+        match (excerpt, ListRef::of(value), SetRef::of(value)) {
+            (Excerpt::ListEnd(end), Some(list), _) => {
+                let (index, push) =
+                    if end == End::Front { (0, b"LPUSH") } else { (list.len() - 1, b"RPUSH") };
+                if list.len() > 1 {
+                    add(&[push, name, b""]);
+                }
+                add(&[push, name, &list.get(index).map(|item| item.to_vec()).unwrap_or_default()]);
+            }
+            (Excerpt::Member(member), _, Some(set)) => {
+                let has_it = set.contains(member);
+                if has_it {
+                    add(&[b"SADD", name, member]);
+                }
+                if set.len() > usize::from(has_it) {
+                    add(&[b"SADD", name, if member.is_empty() { b"other" } else { b"" }]);
+                }
+            }
+            _ => match value.kind() {
+                Kind::Str => add(&[b"SET", name, b""]),
+                Kind::List => add(&[b"RPUSH", name, b""]),
+                Kind::Set => add(&[b"SADD", name, b""]),
+                Kind::Hash => add(&[b"HSET", name, b"", b""]),
+                Kind::ZSet => add(&[b"ZADD", name, b"0", b""]),
+                Kind::Stream => add(&[b"XADD", name, b"1-1", b"", b""]),
+            },
+        }
+    }
+}
+
+/// The records for a key that has expired and is not removed yet. A command that opens it for change logs its removal, so the
+/// commit does not depend on any clock.
+pub fn expired(db: u8, name: &[u8]) -> (Contents, Vec<u8>) {
+    let mut records = Vec::new();
+    put(&mut records, db, &[b"SET", name, b""]);
+    put(&mut records, db, &[b"PEXPIREAT", name, b"1"]);
+    (Contents::Whole, records)
+}
+
+fn put(records: &mut Vec<u8>, db: u8, effect: &[&[u8]]) {
+    put_record(records, db, effect.iter().copied());
+}

@@ -1,0 +1,175 @@
+//! Runs the commands of a transaction before its commit: on the locked keys at their primary, or on copies in the
+//! coordinator's [`Workspace`].
+
+use std::sync::Arc;
+
+use ringfort_cluster::Offset;
+use ringfort_protocol::{Args, Limits as ParserLimits, Parsed, Parser, Resp};
+
+use super::{
+    access::{Notification, Outcome},
+    request::Call,
+};
+use crate::{
+    commands::{
+        CommandError, Cx, Limits, Reply, dispatch,
+        events::{announcements, events, take_changes},
+        generic::awaited::left_to_try,
+        resolve_effect,
+    },
+    pubsub::Classes,
+    store::{Access, DATABASES, Db, Key, Locked, Role, Shard, Store, log},
+};
+
+const MALFORMED: CommandError = CommandError::other("ERR another node sent a value in an invalid form");
+
+/// A workspace with more bytes than this is freed off the event loop.
+const FREED_LATER: usize = 64 << 10;
+
+/// What a command runs with.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The version of RESP for its reply.
+    pub resp: Resp,
+    /// The time, and how reads mark keys as used.
+    pub access: Access,
+    /// The seed of its random choices.
+    pub random: u64,
+    /// Sizes and thresholds.
+    pub limits: Arc<Limits>,
+    /// The keyspace events that are published.
+    pub events: Classes,
+    /// The command has blocked before, and this is a later attempt.
+    pub waited: bool,
+    /// The most bytes that the reply to a read may have.
+    pub reply_limit: usize,
+}
+
+/// Runs a command on data whose keys are all in this shard. The outcome has no effects yet: they are in the shard's log.
+pub fn run(shard: &mut Shard, call: &Call<'_>, context: &Context) -> Outcome {
+    let Call { command, args, db } = *call;
+    let Context { resp, access, random, waited, .. } = *context;
+    let mut out = Reply::new(resp);
+    let keys: Vec<Key<'_>> = command.names(args).map(|name| shard.key(name)).collect();
+    let mut locked = [&mut *shard];
+    let db = Db::new(Locked::new(&mut locked, 1), db, access.now, access);
+    let mut cx = Cx { db, keys: &keys, out: &mut out, random, limits: &context.limits, waited };
+    match command.run.handler() {
+        None => cx.out.error(&CommandError::other("ERR the command does not work on keys")),
+        Some(_) if waited && left_to_try(&cx.db, command, args, &keys).is_empty() => cx.out.null_array(),
+        Some(handler) if command.may_write() => _ = dispatch::run(handler, &mut cx, args),
+        Some(handler) => {
+            let mark = cx.out.begin_bounded(context.reply_limit);
+            dispatch::run(handler, &mut cx, args);
+            cx.out.end_bounded(mark);
+        }
+    }
+    let lookups = cx.db.lookups().take();
+    let changes = take_changes(shard);
+    let mut notifications = Vec::new();
+    for (touched, event) in events(Some((command, args)), &changes) {
+        let messages = announcements(context.events, touched.db, &touched.name, event);
+        let key = || touched.name.to_vec();
+        notifications.extend(messages.map(|(channel, text)| Notification {
+            key: key(),
+            channel,
+            text: text.to_vec(),
+        }));
+    }
+    let kind = |(db, name): (u8, &[u8])| shard.find_for_copy(db, name).map(|(value, _)| value.kind());
+    let kinds = call.touched().map(kind).collect();
+    Outcome { reply: out.into_bytes(), effects: Vec::new(), lookups, kinds, notifications }
+}
+
+/// Passes each effect in `records` to `visit`, up to its first error.
+pub fn each_effect(
+    records: &[u8],
+    mut visit: impl FnMut(&Call<'_>) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    let (mut spans, mut recent) = (Vec::new(), None);
+    for (db, record) in log::records(records) {
+        spans.clear();
+        let parsed = Parser::new().parse(record, &mut spans, &ParserLimits::BETWEEN_NODES);
+        if !matches!(parsed, Ok(Parsed::Command { .. })) || spans.is_empty() || db >= DATABASES {
+            return Err(MALFORMED);
+        }
+        let args = Args::new(record, &spans);
+        let command = resolve_effect(args, recent)?;
+        recent = Some(command);
+        visit(&Call { command, args, db })?;
+    }
+    Ok(())
+}
+
+/// Applies effects to a shard as a replica would: nothing expires. Each effect must name one key of the shard.
+pub fn apply(shard: &mut Shard, records: &[u8], limits: &Limits, access: Access) -> Result<(), CommandError> {
+    let mut out = Reply::default();
+    each_effect(records, |&Call { command, args, db }| {
+        let mut names = command.names(args);
+        let (Some(handler), Some(name)) = (command.run.handler(), names.next()) else {
+            return Err(MALFORMED);
+        };
+        let key = shard.key(name);
+        if names.any(|other| other != name) || !shard.slots().contains(&key.slot) {
+            return Err(MALFORMED);
+        }
+        let mut locked = [&mut *shard];
+        let db = Db::new(Locked::new(&mut locked, 1), db, 0, access);
+        out.bytes.clear();
+        // `LMOVE key key` names its key twice.
+        let keys = &[key; 2][..command.names(args).count().min(2)];
+        handler(&mut Cx { db, keys, out: &mut out, random: 0, limits, waited: false }, args).map(drop)
+    })
+}
+
+/// The copies of values that a coordinator works on. They have the names of their keys, and no slots.
+#[derive(Debug)]
+pub struct Workspace(Box<Shard>);
+
+impl Workspace {
+    /// An empty workspace for keys that are hashed with this seed.
+    pub fn new(hash_seed: u64, events: Classes) -> Self {
+        let mut shard = Box::new(Shard::with_one_table(hash_seed));
+        shard.core.role = Role::Primary;
+        shard.core.feed.want(events.any());
+        shard.core.feed.want_misses(events.misses());
+        Self(shard)
+    }
+
+    /// Adds a value, an excerpt or a part of a value.
+    pub fn load(&mut self, records: &[u8], context: &Context) -> Result<(), CommandError> {
+        let applied = apply(&mut self.0, records, &context.limits, context.access);
+        self.0.core.touched.get_mut().clear();
+        applied
+    }
+
+    /// Removes a copy, without an effect or an event.
+    pub fn unload(&mut self, db: u8, name: &[u8]) {
+        let key = self.0.key(name);
+        let mut locked = [&mut *self.0];
+        Db::new(Locked::new(&mut locked, 1), db, 0, Access::default()).edit(key).remove();
+        self.0.core.touched.get_mut().clear();
+    }
+
+    /// The memory that the copy of a key takes.
+    pub fn bytes_of(&self, db: u8, name: &[u8]) -> usize {
+        self.0.bytes_of(db, self.0.key(name))
+    }
+
+    /// Runs a command on the copies.
+    pub fn run(&mut self, call: &Call<'_>, context: &Context) -> Outcome {
+        self.0.core.log.restart(Offset(0));
+        self.0.core.log.keep(usize::MAX);
+        let outcome = run(&mut self.0, call, context);
+        let effects = std::mem::take(&mut self.0.core.log).read(Offset(0), usize::MAX).unwrap_or_default();
+        Outcome { effects, ..outcome }
+    }
+
+    /// Frees the copies; large ones on the thread that the store has for that.
+    pub fn free(mut self, store: &Store) {
+        if self.0.core.used > FREED_LATER {
+            self.0.flush(None);
+        }
+        store.drop_removed(&mut self.0.core);
+    }
+}

@@ -1,0 +1,258 @@
+//! Locks of transactions that have not prepared yet, and the uncommitted changes that they make under them.
+//!
+//! A lock exists only at the primary: it is neither logged nor copied. Its holder may change the locked keys in place. The
+//! effects of these changes are held back, and an [`Undo`] can restore the old values at any time.
+//!
+//! Uncommitted changes are visible only under [`Store::lock_keys`](super::Store::lock_keys), whose callers touch no locked
+//! key. Every other way to lock a shard [hides](Shard::hide_uncommitted) them first. So scans, full syncs, snapshots and role
+//! changes see committed data only. The holder's next command applies the held effects again.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    mem,
+};
+
+use ringfort_cluster::Offset;
+use rustc_hash::FxBuildHasher;
+
+use super::{Key, Shard, Undo, copy::Sent, transactions::TransactionId};
+
+/// How long a claim lasts, in nanoseconds. A request that waits is retried much more often.
+const CLAIM_NS: u64 = 100_000_000;
+
+/// The locks of one shard.
+#[derive(Debug, Default)]
+pub struct Locks {
+    all: BTreeMap<TransactionId, Lock>,
+    /// The holder of the keys with each hash, in whichever database.
+    holders: HashMap<u32, TransactionId, FxBuildHasher>,
+    /// The undo records of the transactions whose changes are in place.
+    undos: BTreeMap<TransactionId, Undo>,
+    /// The oldest transaction that waits for the keys with each hash.
+    claims: HashMap<u32, Claim, FxBuildHasher>,
+}
+
+/// A waiting transaction's claim to a key. Younger transactions treat it like a lock, so the key goes to the oldest one.
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    /// The age and the id of the transaction.
+    by: (u64, TransactionId),
+    /// When the claim expires unless the transaction asks again, by the boot clock.
+    expires_at: u64,
+}
+
+/// The keys that one transaction has locked in a shard.
+#[derive(Debug)]
+struct Lock {
+    age: u64,
+    /// When the lock expires unless it is renewed, by the boot clock.
+    expires_at: u64,
+    /// The name and the hash of each key.
+    keys: Vec<(Box<[u8]>, u32)>,
+    /// The effects of all uncommitted changes, as log records.
+    effects: Vec<u8>,
+    /// The progress of a value that is being sent to the coordinator in parts.
+    transfer: Option<Sent>,
+}
+
+impl Locks {
+    /// Whether no transaction holds a lock.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// The number of transactions that hold locks.
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Whether this transaction holds locks.
+    pub fn has(&self, id: TransactionId) -> bool {
+        self.all.contains_key(&id)
+    }
+
+    /// Whether this transaction has made uncommitted changes.
+    pub fn has_changes(&self, id: TransactionId) -> bool {
+        self.all.get(&id).is_some_and(|lock| !lock.effects.is_empty())
+    }
+
+    /// Whether the keys with this hash are locked.
+    #[inline]
+    pub(super) fn holds(&self, hash: u32) -> bool {
+        self.holders.contains_key(&hash)
+    }
+
+    /// The age and the id of the transaction that has locked the keys with this hash.
+    pub(super) fn holder(&self, hash: u32) -> Option<(u64, TransactionId)> {
+        self.holders.get(&hash).map(|id| (self.all[id].age, *id))
+    }
+
+    /// The ages and the ids of all transactions that hold locks.
+    pub(super) fn all_holders(&self) -> impl Iterator<Item = (u64, TransactionId)> {
+        self.all.iter().map(|(id, lock)| (lock.age, *id))
+    }
+
+    /// The names of all locked keys.
+    pub fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.all.values().flat_map(|lock| &lock.keys).map(|(name, _)| &**name)
+    }
+
+    /// Whether a transaction older than `by` waits for one of these keys that `by` does not hold yet.
+    pub fn has_older_claim(&self, by: (u64, TransactionId), keys: &[Key<'_>], now: u64) -> bool {
+        let is_older = |claim: &Claim| claim.by < by && now < claim.expires_at;
+        keys.iter().any(|key| {
+            self.claims.get(&key.hash).is_some_and(is_older) && self.holders.get(&key.hash) != Some(&by.1)
+        })
+    }
+
+    /// Notes that a transaction waits for these keys, where no older one does.
+    pub fn claim(&mut self, by: (u64, TransactionId), keys: &[Key<'_>], now: u64) {
+        let new = Claim { by, expires_at: now + CLAIM_NS };
+        for key in keys {
+            let claim = self.claims.entry(key.hash).or_insert(new);
+            if by <= claim.by || now >= claim.expires_at {
+                *claim = new;
+            }
+        }
+    }
+
+    /// Forgets the claims that have expired.
+    pub fn expire_claims(&mut self, now: u64) {
+        self.claims.retain(|_, claim| now < claim.expires_at);
+    }
+
+    /// Whether there are neither locks nor claims.
+    pub(super) fn is_unused(&self) -> bool {
+        self.all.is_empty() && self.claims.is_empty()
+    }
+
+    /// Locks keys that no other transaction holds, and renews the transaction's other locks.
+    pub fn acquire(&mut self, id: TransactionId, age: u64, keys: &[Key<'_>], expires_at: u64) {
+        let new = || Lock { age, expires_at, keys: Vec::new(), effects: Vec::new(), transfer: None };
+        let lock = self.all.entry(id).or_insert_with(new);
+        lock.expires_at = expires_at.max(lock.expires_at);
+        for key in keys {
+            if self.claims.get(&key.hash).is_some_and(|claim| claim.by.1 == id) {
+                self.claims.remove(&key.hash);
+            }
+            match self.holders.insert(key.hash, id) {
+                None => lock.keys.push((key.bytes.into(), key.hash)),
+                Some(holder) => assert_eq!(holder, id, "a key has one holder at a time"),
+            }
+        }
+    }
+
+    /// Puts off the expiry of a transaction's locks.
+    pub fn renew(&mut self, id: TransactionId, expires_at: u64) {
+        if let Some(lock) = self.all.get_mut(&id) {
+            lock.expires_at = expires_at.max(lock.expires_at);
+        }
+    }
+
+    /// The transactions that hold locks, each with the time at which these expire.
+    pub fn expiries(&self) -> impl Iterator<Item = (TransactionId, u64)> {
+        self.all.iter().map(|(id, lock)| (*id, lock.expires_at))
+    }
+
+    /// Stores the progress of a transaction's transfer, and returns the previous one.
+    pub fn replace_transfer(&mut self, id: TransactionId, transfer: Option<Sent>) -> Option<Sent> {
+        mem::replace(&mut self.all.get_mut(&id)?.transfer, transfer)
+    }
+}
+
+impl Shard {
+    /// Rolls back all uncommitted changes. The locks and the held effects stay.
+    #[inline]
+    pub fn hide_uncommitted(&mut self) {
+        if self.core.transactions.as_ref().is_some_and(|table| !table.locks.undos.is_empty()) {
+            self.roll_back_all();
+        }
+    }
+
+    #[cold]
+    fn roll_back_all(&mut self) {
+        if ringfort_cluster::host::mistake("show_uncommitted") {
+            return;
+        }
+        let undos = self.core.transactions.as_mut().map(|table| mem::take(&mut table.locks.undos));
+        undos.into_iter().flatten().for_each(|(_, undo)| self.roll_back(undo));
+    }
+
+    /// Rolls back the uncommitted changes of one transaction. Its locks and held effects stay.
+    pub fn hide_changes_of(&mut self, id: TransactionId) {
+        if let Some(undo) = self.core.transactions.as_mut().and_then(|table| table.locks.undos.remove(&id)) {
+            self.roll_back(undo);
+        }
+    }
+
+    /// Rolls back the uncommitted changes of a transaction, and releases its locks. Returns whether it had any locks.
+    pub fn unlock(&mut self, id: TransactionId) -> bool {
+        self.hide_changes_of(id);
+        let Some(locks) = self.core.transactions.as_mut().map(|table| &mut table.locks) else { return false };
+        locks.claims.retain(|_, claim| claim.by.1 != id);
+        let Some(lock) = locks.all.remove(&id) else { return false };
+        lock.keys.iter().for_each(|(_, hash)| _ = locks.holders.remove(hash));
+        true
+    }
+
+    /// Releases the locks of all transactions.
+    pub fn unlock_all(&mut self) {
+        self.hide_uncommitted();
+        if let Some(table) = &mut self.core.transactions {
+            table.locks = Locks::default();
+        }
+    }
+
+    /// Lets `work` read and change the locked keys of a transaction, with all its earlier changes in place. Returns the
+    /// result and the new effects.
+    ///
+    /// `received` are effects that the coordinator has computed; they precede the work. `apply` applies effects to the shard.
+    /// The log, copies, blocked clients, WATCH and the statistics notice nothing. `work` may take the notes for keyspace
+    /// events.
+    ///
+    /// # Panics
+    /// If the transaction holds no lock.
+    pub fn run_uncommitted<R>(
+        &mut self,
+        id: TransactionId,
+        received: &[u8],
+        apply: impl FnOnce(&mut Self, &[u8]),
+        work: impl FnOnce(&mut Self) -> R,
+    ) -> (R, Vec<u8>) {
+        let locks = self.locks_mut();
+        let mut effects =
+            mem::take(&mut locks.all.get_mut(&id).expect("the transaction holds a lock").effects);
+        let undo = locks.undos.remove(&id);
+        let applied = if undo.is_some() { effects.len() } else { 0 };
+        effects.extend_from_slice(received);
+
+        let core = &mut self.core;
+        let log = mem::take(&mut core.log);
+        let observers = (mem::take(&mut core.copies), core.waiting.take(), core.touched.take());
+        let counters = (core.changes, core.expired, core.expired_fields);
+        self.begin_undo(undo.unwrap_or_default());
+        apply(self, &effects[applied..]);
+        self.core.touched.get_mut().clear();
+        self.core.log.restart(Offset(0));
+        self.core.log.keep(usize::MAX);
+        let result = work(self);
+        let undo = self.end_undo();
+        let core = &mut self.core;
+        let new = mem::replace(&mut core.log, log).read(Offset(0), usize::MAX).unwrap_or_default();
+        (core.copies, core.waiting, *core.touched.get_mut()) = observers;
+        (core.changes, core.expired, core.expired_fields) = counters;
+
+        effects.extend_from_slice(&new);
+        let locks = self.locks_mut();
+        if !undo.is_empty() {
+            locks.undos.insert(id, undo);
+        }
+        locks.all.entry(id).and_modify(|lock| lock.effects = effects);
+        (result, new)
+    }
+
+    /// The locks of the shard.
+    pub fn locks_mut(&mut self) -> &mut Locks {
+        &mut self.core.transactions.get_or_insert_default().locks
+    }
+}
