@@ -30,9 +30,11 @@ pub const STARVED_LEASES: u32 = 4;
 /// long for a lease would keep its shards without serving them.
 const LATE_LEASES: u32 = 2;
 
-/// For this many leases after such a promise, the node does not acknowledge the timely promises of other voters either.
-/// They are too few for a lease, but may be enough to prevent a quorum for its death. A voter that is not acknowledged
-/// answers every two leases.
+/// If this many of them have arrived one by one, the link is slow, and the node stops acknowledging the timely promises of other
+/// voters too. They are too few for a lease, but may be enough to prevent a quorum for its death.
+const STEADY_LATE_PROMISES: u32 = 5;
+
+/// That lasts for this many leases after each late promise. A voter that is not acknowledged answers every two leases.
 const SILENT_LEASES: u32 = 3;
 
 /// The lease of one incarnation.
@@ -48,8 +50,10 @@ pub struct Holder {
     started: BootTime,
     /// When the lease was last long enough to reach the answers to the next beat.
     renewed: BootTime,
-    /// When a late promise was last left unacknowledged, if that happened since then.
-    lagged: Option<BootTime>,
+    /// Whether a late promise was left unacknowledged since then.
+    lags: bool,
+    /// Until when no answer of another node is acknowledged.
+    silent_until: BootTime,
     healthy: bool,
     over: bool,
 }
@@ -63,6 +67,9 @@ struct Peer {
     refused: bool,
     /// Since when all its promises have arrived too late to be of use.
     late_since: Option<BootTime>,
+    /// How many of those have arrived about a heartbeat after the one before, and when the last one did.
+    steady_late: u32,
+    answered_at: BootTime,
 }
 
 impl Holder {
@@ -78,7 +85,8 @@ impl Holder {
             until: BootTime::NEVER,
             started: now,
             renewed: now,
-            lagged: None,
+            lags: false,
+            silent_until: BootTime::NEVER,
             healthy: true,
             over: false,
         }
@@ -140,6 +148,8 @@ impl Holder {
                 heard: 0,
                 refused: false,
                 late_since: None,
+                steady_late: 0,
+                answered_at: BootTime::NEVER,
             });
             let beat = Beat {
                 counter: self.counter,
@@ -172,12 +182,16 @@ impl Holder {
             matches!(answer.reply, Reply::Promise(lease) if !is_timely(answer.sent + less_drift(lease)));
         peer.late_since = peer.late_since.or(Some(now)).filter(|_| is_late);
         // A member that has stalled sends a burst of late answers, which says nothing about this node.
+        let is_steady =
+            (BEAT / 2..BEAT * 2).contains(&now.since(std::mem::replace(&mut peer.answered_at, now)));
+        peer.steady_late = if is_late { peer.steady_late.saturating_add(is_steady.into()) } else { 0 };
         if peer.late_since.is_some_and(|since| now.since(since.max(self.renewed)) >= self.lease * LATE_LEASES)
         {
-            self.lagged = Some(now);
-        } else if from == self.me.node
-            || self.lagged.is_none_or(|lagged| now.since(lagged) >= self.lease * SILENT_LEASES)
-        {
+            self.lags = true;
+            if peer.steady_late >= STEADY_LATE_PROMISES {
+                self.silent_until = now + self.lease * SILENT_LEASES;
+            }
+        } else if from == self.me.node || now >= self.silent_until {
             peer.heard = peer.heard.max(answer.counter);
         }
         match answer.reply {
@@ -188,13 +202,13 @@ impl Holder {
         let until = |node: NodeId| self.peers.get(&node).map_or(BootTime::NEVER, |peer| peer.until);
         self.until = self.until.max(self.voters.majority_until(until));
         if is_timely(self.until) {
-            (self.renewed, self.lagged) = (now, None);
+            (self.renewed, self.lags, self.silent_until) = (now, false, BootTime::NEVER);
         }
     }
 
     /// Whether promises keep arriving too late for a lease without gaps.
     pub fn lags(&self) -> bool {
-        self.lagged.is_some()
+        self.lags
     }
 
     /// The node may serve while its clock shows less than this.
