@@ -33,7 +33,7 @@ use crate::{
         login::{AtStart, Caller},
     },
     replication::wire,
-    routing::frame,
+    router::frame,
 };
 
 /// Longest string that commands may make, so that no input needs much memory.

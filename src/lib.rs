@@ -5,7 +5,7 @@
 //! 1. A client connects to any node, on either port. [`net`] has an event loop for each core; the loop reads what has
 //!    come and hands it to the connection's [`session`].
 //! 2. The session parses commands where they lie (crate `ringfort_protocol`), checks them, and asks the loop's router
-//!    ([`routing`]) where their keys are: here, on a peer, on several, or with nobody at the moment.
+//!    ([`router`]) where their keys are: here, on a peer, on several, or with nobody at the moment.
 //! 3. Here: the router locks the shards of the keys and runs the command's handler. [`commands`] has one declaration
 //!    for each command and one file for each family. A handler sees data only through the store's interface.
 //! 4. [`store`] keeps shards: tables in hash order, entries, large objects, expiry, eviction, and each shard's log of
@@ -31,8 +31,8 @@
 //!
 //! [`ops`] shows what all of these publish: metrics, health and the log, by HTTP on the admin port.
 //!
-//! Dependencies point one way: `net` → `session` → `routing` → `commands` → `dump` → `store`, with `replication`
-//! beside `routing`; `tests/layering.rs` has the whole list. State machines take bytes, messages and the time as
+//! Dependencies point one way: `net` → `session` → `router` → `commands` → `dump` → `store`, with `replication`
+//! beside `router`; `tests/layering.rs` has the whole list. State machines take bytes, messages and the time as
 //! arguments; only `net`, `control`, `server` and the driver in `replication` do input and output.
 
 pub mod acl;
@@ -54,7 +54,7 @@ pub mod ops;
 pub mod outlet;
 pub mod pubsub;
 pub mod replication;
-pub mod routing;
+pub mod router;
 pub mod runtime;
 pub mod scripting;
 pub mod server;

@@ -33,7 +33,7 @@ const LAYERS: &[&[&str]] = &[
     // What a command does.
     &["commands"],
     // Where it is done, and how copies follow.
-    &["replication", "routing"],
+    &["replication", "router"],
     &["outlet", "session", "snapshots"],
     &["control"],
     &["net"],

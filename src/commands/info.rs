@@ -506,6 +506,7 @@ fn ringfort(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "requests_served_for_peers": stats.served_for_peers.get(),
         "requests_held": stats.held.get(),
         "requests_parked": cx.node.parked.load(Ordering::Relaxed),
+        "cross_shard_transactions": stats.cross_shard_transactions.get(),
         "copied_bytes": stats.copied_bytes.get(),
         "slow_commands": cx.node.commandlog.of(Kind::Slow).len(),
     )

@@ -464,7 +464,7 @@ pub enum Run {
     /// By the router of the node that is asked, without any data.
     Node(fn(&crate::node::Node, Args<'_>, &mut Reply)),
     /// By the router of the shard's primary: its part of a transaction over several shards.
-    InShard(transactions::shard::Ask),
+    InShard(transactions::shard::MessageKind),
 }
 
 /// How a command runs that may block until there is data.
@@ -700,8 +700,7 @@ fn with_subcommand(
 /// Like [`resolve`], for requests of other nodes: they may also use internal commands, which clients cannot call.
 pub fn resolve_for_peer(args: Args<'_>) -> Result<&'static Command, CommandError> {
     let is_named = |command: &&&Command| command.name.as_bytes() == args.at(0) && command.takes(args.len());
-    let mut internal = generic::INTERNAL.iter().chain(&generic::released::COMMANDS);
-    internal.find(is_named).copied().map_or_else(|| resolve(args), Ok)
+    generic::INTERNAL.iter().find(is_named).copied().map_or_else(|| resolve(args), Ok)
 }
 
 /// Like [`resolve`], for an effect in the log: it may also name commands that clients cannot call. `recent` is the

@@ -1,6 +1,6 @@
 //! Scripts and functions: what clients send, and which commands a script may use.
 //!
-//! The router runs them (`routing/scripts`), since a script may need keys of any node.
+//! The router runs them (`router/scripts`), since a script may need keys of any node.
 
 use ringfort_protocol::Args;
 

@@ -11,7 +11,7 @@ use super::{
     Control,
     transport::{Ask, Told},
 };
-use crate::{acl::Edit, commands::access, node::Node, routing::slot_rule::InTheWay, runtime::tasks};
+use crate::{acl::Edit, commands::access, node::Node, router::slot_rule::InTheWay, runtime::tasks};
 
 /// How long nodes may take to apply what was decided. One that does not answer is declared dead long before.
 const APPLY_LIMIT: Duration = Duration::from_secs(10);

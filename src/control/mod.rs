@@ -12,6 +12,7 @@ pub mod bus;
 mod capacity;
 pub mod conductor;
 pub mod configure;
+pub mod cross_shard;
 pub mod degradation;
 mod disk;
 mod dropped_copies;

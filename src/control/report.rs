@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{beats::Beats, usage::Usage};
+use super::{beats::Beats, cross_shard::CrossShard, usage::Usage};
 use crate::{
     env::{machine::Machine, process::Process, program},
     node::Node,
@@ -40,6 +40,9 @@ pub struct Report {
     pub certificate: Option<u64>,
     /// By how many milliseconds the clocks of other nodes are ahead, by their ids.
     pub skews_ms: BTreeMap<String, i64>,
+    /// Its recent cross-shard transactions; `None` if the node is too old to report them.
+    #[serde(default)]
+    pub cross_shard: Option<CrossShard>,
 }
 
 /// For how many seconds the certificate that a node shows is still valid; `None` if it does not use TLS.
@@ -64,6 +67,7 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         has_old_secret: !settings.cluster_secret_old.is_empty(),
         certificate: certificate_left(node),
         skews_ms: beats.skews().into_iter().map(|(node, skew)| (node.to_string(), skew)).collect(),
+        cross_shard: Some(CrossShard::of(node)),
     };
     serde_json::to_string(&report).expect("plain data")
 }

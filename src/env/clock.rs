@@ -82,6 +82,13 @@ pub struct Now {
     pub wall: u64,
 }
 
+impl Now {
+    /// The reading of the boot clock, as an instant.
+    pub fn instant(self) -> ringfort_cluster::lease::BootTime {
+        ringfort_cluster::lease::BootTime(self.boot)
+    }
+}
+
 /// Gives each turn of an event loop its time. Reads the wall clock once in each tick of the coarse clock, and in
 /// between adds what has passed by the boot clock.
 #[derive(Clone, Copy, Debug, Default)]

@@ -20,7 +20,7 @@ use crate::{
         buffers::{Charge, Peaks, Usage},
     },
     node::allocator,
-    routing::{ConnKey, Router},
+    router::{ConnKey, Router},
     runtime::ticks,
 };
 
@@ -144,7 +144,7 @@ impl EventLoop {
     }
 
     fn enforce_budget(&self, router: &Router) {
-        let (clients, settings) = (&self.node.clients, &router.settings);
+        let (clients, settings) = (&self.node.clients, router.settings());
         let used = clients.ledger.budgeted().saturating_add_signed(self.accounts.unpublished.get().budgeted);
         let configured = settings.maxmemory_clients.bytes(settings.maxmemory);
         if self
@@ -169,7 +169,7 @@ impl EventLoop {
         loop {
             ticks::tick(TICK).await;
             self.with_router(|router| {
-                router.turn();
+                router.begin_turn();
                 router.shrink_buffers();
             });
             self.check_slow_clients().await;
@@ -181,7 +181,7 @@ impl EventLoop {
             }
             self.account_router(&router, self.spare.borrow().bytes());
             self.publish_charges();
-            ledger.note_peaks(self.accounts.peaks.take(), router.now.boot);
+            ledger.note_peaks(self.accounts.peaks.take(), router.now().boot);
             self.accounts.budget.set(None);
             self.enforce_budget(&router);
         }
@@ -209,13 +209,13 @@ impl EventLoop {
 /// Whether a client with `unread` bytes of output exceeds `client-output-buffer-limit`. The task that feeds a replica
 /// checks the limit of that class.
 fn exceeds_output_limit(client: &Connection, unread: usize, router: &Router) -> bool {
-    let (session, limits) = (client.session.borrow(), &router.settings.output_limits);
+    let (session, limits) = (client.session.borrow(), &router.settings().output_limits);
     if session.client.follows {
         return false;
     }
     let bound = if session.client.subscriptions > 0 { limits.messages() } else { limits.normal() };
     (bound.hard > 0 && unread > bound.hard)
-        || client.unsent.borrow_mut().exceeds_soft_limit(unread, bound, router.now.boot)
+        || client.unsent.borrow_mut().exceeds_soft_limit(unread, bound, router.now().boot)
 }
 
 /// The bytes of a client that count against the budget.
@@ -224,7 +224,7 @@ fn budgeted(client: &Connection, usage: &Usage, router: &Router) -> usize {
         return 0;
     }
     // The default budget protects real memory, so it lets any number of clients read the same large value at once.
-    let is_configured = router.settings.maxmemory_clients.bytes(router.settings.maxmemory).is_some();
+    let is_configured = router.settings().maxmemory_clients.bytes(router.settings().maxmemory).is_some();
     let counts_shared = is_configured || client.unsent.borrow().is_stalled();
     usage.total() - if counts_shared { 0 } else { usage.shared }
 }

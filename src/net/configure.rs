@@ -55,7 +55,7 @@ impl EventLoop {
             // The control thread may refuse the rule at once.
             if let Ok(since) = begins.await {
                 self.with_router(|router| {
-                    router.turn();
+                    router.begin_turn();
                     router.find_in_the_way(since, tell);
                 });
             }

@@ -24,7 +24,7 @@ use crate::{
     commands::{CommandError, connection::let_in_by_certificate},
     config::Settings,
     node::Node,
-    routing::{Completion, ConnKey, Router},
+    router::{Completion, ConnKey, Router},
     session::{Session, Spare},
     store::allocated,
 };
@@ -98,7 +98,7 @@ impl Connection {
         if let Socket::Tls(stream, _) = &socket {
             client.tls = true;
             let names = stream.channel.users(settings.tls.user_field);
-            let_in_by_certificate(&of.node, of.router.borrow().now, &mut client, &names);
+            let_in_by_certificate(&of.node, of.router.borrow().now(), &mut client, &names);
         }
         let (reads, writes) = socket.into_split();
         let this = Self {
@@ -201,8 +201,9 @@ impl Connection {
         let mut unsent = self.unsent.borrow_mut();
         let was_full = unsent.is_full();
         if was_full {
-            let bytes_out = &mut of.router.borrow_mut().counted.bytes_out;
-            self.note_sent(unsent.send(bytes_out, |pieces| self.writes.probe(pieces)));
+            let mut sent = 0;
+            self.note_sent(unsent.send(&mut sent, |pieces| self.writes.probe(pieces)));
+            of.router.borrow_mut().count_sent(sent);
         }
         unsent.tick(&of.node.clients.ledger.loans);
         if was_full && !unsent.is_full() {
@@ -233,7 +234,7 @@ impl Connection {
         let mut session = self.session.borrow_mut();
         if ran_here && !serves {
             // If the first unanswered command is still on its way to another node, it may yet run.
-            let is_settled = session.output.holes() == 0 || !session.output.ready().bytes.is_empty();
+            let is_settled = session.output.reply_slots() == 0 || !session.output.ready().bytes.is_empty();
             session.output.withdraw();
             let text = "UNKNOWN This node lost its right to serve while it ran this; \
                         whether a write was applied is not known";
@@ -325,7 +326,7 @@ impl Connection {
         if !(unsent.is_empty() && session.output.ready().is_empty()) {
             return false;
         }
-        match session.output.holes() {
+        match session.output.reply_slots() {
             0 => session.client.closing || (self.ended.get() && !self.holds_commands.get()),
             // As in Redis, a client that sends nothing more does not wait for data either: it may be gone.
             1 => self.ended.get() && session.waits_for_data(),
@@ -342,9 +343,9 @@ impl Connection {
         of.readers.set(of.readers.get() + 1);
         let rests = of.with_router(|router| {
             let came = read + fresh.len();
-            router.keep_turn();
-            router.counted.bytes_in += came as u64;
-            self.shared.active.store(router.now.boot, Ordering::Relaxed);
+            router.continue_turn();
+            router.count_received(came as u64);
+            self.shared.active.store(router.now().boot, Ordering::Relaxed);
             if input.is_empty() {
                 let used = session.receive(fresh, router);
                 if fresh.len() == READ_BUFFER && session.wanted() >= READ_BUFFER {
@@ -378,14 +379,14 @@ impl Connection {
             if rests {
                 self.shared.signal.raise();
             }
-            if session.waits_for_data() && input.len() > router.settings.protocol.frame {
+            if session.waits_for_data() && input.len() > router.settings().protocol.frame {
                 // If it were only left unread, nobody would notice when the client goes.
                 let (client, bytes) = (&self.shared.peer, input.len());
                 tracing::warn!(%client, bytes, "closed: it sent too much while its command waits for data");
                 self.shared.kill();
             }
             // It is only set here, since replies of earlier runs may still be unsent.
-            self.ran_here.set(self.ran_here.get() | router.ran);
+            self.ran_here.set(self.ran_here.get() | router.has_run());
             // The borrows end here, since a completion may be for this very session.
             drop(session);
             drop(input);
@@ -401,7 +402,7 @@ impl Connection {
         let is_due = self.session.borrow().may_release();
         if is_due {
             of.with_router(|router| {
-                router.keep_turn();
+                router.continue_turn();
                 self.session.borrow_mut().release(router);
             });
         }
@@ -524,7 +525,7 @@ pub(super) fn serve(
                         tokio::task::yield_now().await;
                     }
                     if let Some(how) = this.shared.ended() {
-                        of.with_router(|router| router.unblock(this.key, how));
+                        of.with_router(|router| router.handle_unblock(this.key, how));
                     }
                     if this.shared.take_redirected() {
                         this.session.borrow_mut().collect_redirected(&of.router.borrow());
@@ -555,7 +556,7 @@ pub(super) fn serve(
         of.clients.borrow_mut().remove(&this.key);
         of.node.clients.leave(this.shared.id);
         of.node.pubsub.disconnect(this.shared.id);
-        of.with_router(|router| router.forget(this.key));
+        of.with_router(|router| router.handle_client_closed(this.key));
         of.ended.notify_one();
     }
 }

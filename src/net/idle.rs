@@ -36,7 +36,7 @@ impl EventLoop {
                 }
             }
             self.with_router(|router| {
-                router.turn();
+                router.begin_turn();
                 router.raise_watermarks();
             });
         }

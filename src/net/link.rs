@@ -13,7 +13,7 @@ use tokio::{sync::Notify, time::Instant};
 use super::{EventLoop, link_watch};
 use crate::{
     bus::{Purpose, Stream},
-    routing::{ConnKey, PeerIndex, PeerQueue, frame},
+    router::{ConnKey, PeerIndex, PeerLink, frame},
     runtime::outgoing::Outgoing,
     tls::{Connection, Detached},
 };
@@ -62,17 +62,17 @@ impl Task {
 
 impl Link {
     /// Sends as much as the socket takes.
-    pub(super) fn flush(&self, queue: &mut PeerQueue) {
+    pub(super) fn flush(&self, queue: &mut PeerLink) {
         let stream = self.stream.borrow().clone();
         let Some(stream) = stream else { return };
-        if queue.close {
+        if queue.must_close() {
             // What was not sent waits for the next owner; nobody would answer it here.
             return self.task.wake.notify_one();
         }
         self.send_error.set(queue.send(|bytes| stream.try_write(bytes)));
-        if queue.close {
+        if queue.must_close() {
             self.task.wake.notify_one();
-        } else if !queue.out.is_empty() {
+        } else if queue.unsent() > 0 {
             self.task.await_room();
         }
     }
@@ -103,8 +103,8 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
     let stream = Rc::new(Stream::new(stream));
     *link.stream.borrow_mut() = Some(Rc::clone(&stream));
     of.with_router(|router| {
-        router.turn();
-        router.link_up(peer);
+        router.begin_turn();
+        router.handle_link_up(peer);
     });
     let node = of.node_of(peer);
     if let Some((at, true)) = link.logged.get() {
@@ -130,8 +130,8 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
     link.send_error.set(None);
     of.account_common(&link.charged, 0);
     of.with_router(|router| {
-        router.turn();
-        router.link_down(peer);
+        router.begin_turn();
+        router.handle_link_down(peer);
     });
 }
 
@@ -141,8 +141,8 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
     loop {
         let (closes, owes) = {
             let router = of.router.borrow();
-            let queue = &router.peers[usize::from(peer)];
-            (queue.close, !queue.out.is_empty())
+            let queue = &router.links()[peer];
+            (queue.must_close(), queue.unsent() > 0)
         };
         if closes {
             return link.send_error.take().map_or(Ok(()), Err);
@@ -153,14 +153,14 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
             ready = stream.readable() => more = ready.and_then(|()| read(stream, of, &mut input))?,
             ready = stream.writable(), if owes => {
                 ready?;
-                link.flush(&mut of.router.borrow_mut().peers[usize::from(peer)]);
+                link.flush(&mut of.router.borrow_mut().links_mut()[peer]);
             }
             () = link.task.wake.notified() => {}
         }
         let sound = of.with_router(|router| {
-            router.turn();
+            router.begin_turn();
             frame::take_all(&mut input, |body| {
-                router.peer_replied(peer, frame::reply(body)?);
+                router.handle_peer_reply(peer, frame::reply(body)?);
                 Some(())
             })
         });
@@ -266,7 +266,7 @@ pub(super) async fn serve(of: Rc<EventLoop>, connection: Rc<PeerConnection>) {
     connection.lost.set(true);
     connection.account(&of);
     of.account_common(&connection.charged_input, 0);
-    of.with_router(|router| router.forget_peer(key));
+    of.with_router(|router| router.handle_peer_closed(key));
     of.ended.notify_one();
 }
 
@@ -304,10 +304,11 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
         let is_full = this.out.borrow().len() >= OWED_LIMIT;
         let sound = is_full
             || of.with_router(|router| {
-                router.turn();
+                router.begin_turn();
                 // Replies of requests that complete meanwhile are added later, behind these.
-                let is_sound = router.serve_frames(this.key, &mut input, this.out.borrow_mut().tail());
-                this.ran_here.set(this.ran_here.get() | router.ran);
+                let is_sound =
+                    router.handle_peer_requests(this.key, &mut input, this.out.borrow_mut().tail());
+                this.ran_here.set(this.ran_here.get() | router.has_run());
                 is_sound
             });
         of.account_common(&this.charged_input, input.capacity());

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::EventLoop;
 use crate::{
     bus::{Purpose, Stream},
-    routing::{PeerIndex, frame, says_stalled},
+    router::{PeerIndex, frame, reports_stalled},
     runtime::ticks,
 };
 
@@ -30,7 +30,7 @@ pub(super) async fn failure(of: &EventLoop, peer: PeerIndex, stream: &Stream) ->
     let mut is_stalled = false;
     loop {
         ticks::tick(CHECK).await;
-        if stream.reads() != reads || !of.router.borrow().peers[usize::from(peer)].awaits_notice() {
+        if stream.reads() != reads || !of.router.borrow().links()[peer].awaits_notice() {
             (reads, silent, is_stalled) = (stream.reads(), 0, false);
             continue;
         }
@@ -81,7 +81,7 @@ async fn ask(stream: &Stream, mut request: &[u8]) -> io::Result<bool> {
         stream.readable().await?;
         len += retried(stream.try_read(&mut answer[len..]))?;
         if let Some((body, _)) = frame::split(&answer[..len]).map_err(io::Error::other)? {
-            return Ok(frame::reply(body).is_some_and(|reply| says_stalled(&reply)));
+            return Ok(frame::reply(body).is_some_and(|reply| reports_stalled(&reply)));
         }
         if len == answer.len() {
             return Err(io::ErrorKind::InvalidData.into());

@@ -34,7 +34,7 @@ use std::{
     time::Duration,
 };
 
-use ringfort_cluster::Version;
+use ringfort_cluster::{Version, lease::BootTime};
 use ringfort_protocol::OwnedArgs;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::{Notify, mpsc, watch};
@@ -65,7 +65,7 @@ use crate::{
     outlet,
     pubsub::Receipt,
     replication,
-    routing::{Asker, ConnKey, LogPositions, Parking, Router},
+    router::{ConnKey, LogPositions, Output, ReplyTo, Router, Shared, Wakeups},
     runtime::{tasks, ticks},
     session::{MEASURED_FROM, Spare},
     tls::{self, Detached},
@@ -74,14 +74,8 @@ use crate::{
 /// Bytes that are read from a socket at once. One buffer serves all connections of a loop.
 const READ_BUFFER: usize = 64 << 10;
 
-/// How many replies from elsewhere a loop keeps room for between its turns.
-const COMPLETIONS_KEPT: usize = 1024;
-
 /// How often a loop shows that it turns.
 const SHOW_TURN: Duration = Duration::from_millis(100);
-
-/// After so many of these, the node asks another one whether it has newer libraries of functions.
-const RENEW_TURNS: u64 = 10;
 
 /// How often requests that wait are tried again, beside each change of the topology.
 const RETRY: Duration = Duration::from_millis(5);
@@ -138,7 +132,7 @@ pub struct Start {
     /// The loop sends one message here, when all that it ran before the node retired is confirmed.
     pub retired: mpsc::UnboundedSender<()>,
     /// The clients that wait for data.
-    pub parking: Arc<Parking>,
+    pub shared: Arc<Shared>,
     /// A seed for random numbers, different for each loop.
     pub seed: u64,
 }
@@ -171,6 +165,8 @@ pub(crate) struct EventLoop {
     /// Woken when a connection of a client or a peer has ended.
     ended: Notify,
     waits: Notify,
+    /// The clients that CLIENT PAUSE holds up.
+    paused: RefCell<Vec<ConnKey>>,
     pauses: Notify,
     /// Idle connections of MIGRATE.
     targets: Rc<targets::Targets>,
@@ -179,7 +175,7 @@ pub(crate) struct EventLoop {
     /// Woken when another wait is the next to end.
     deadline: Notify,
     /// When that wait ends.
-    next_deadline: Cell<Option<u64>>,
+    next_deadline: Cell<Option<BootTime>>,
     replication: Arc<Notify>,
     control: mpsc::UnboundedSender<control::Command>,
     busy_pause: BusyPause,
@@ -202,7 +198,7 @@ pub fn start(start: Start, guard: impl Send + 'static) -> io::Result<()> {
 impl EventLoop {
     async fn run(start: Start, busy_pause: BusyPause) -> io::Result<()> {
         let Start { node, listeners, greeted, bus, topology, peers, replication, control, phase, .. } = start;
-        let router = Router::new(node, Arc::clone(&start.parking), start.index, start.seed);
+        let router = Router::new(node, Arc::clone(&start.shared), start.index, start.seed);
         let this = Rc::new(Self::new(router, bus, replication, control, busy_pause));
         if let Some(beside) = start.beside {
             replication::start(beside);
@@ -221,7 +217,7 @@ impl EventLoop {
         tasks::local("held", Rc::clone(&this).release_held());
         tasks::local("topology", Rc::clone(&this).follow_topology(topology));
         tasks::local("retry", Rc::clone(&this).retry_forever());
-        tasks::local("served", Rc::clone(&this).pass_served_on(start.parking, start.index));
+        tasks::local("served", Rc::clone(&this).pass_served_on(start.shared, start.index));
         tasks::local("deadlines", Rc::clone(&this).end_overdue_waits());
         tasks::local("pauses", Rc::clone(&this).end_pauses());
         tasks::local("idle", Rc::clone(&this).sweep_clients());
@@ -240,7 +236,7 @@ impl EventLoop {
         busy_pause: BusyPause,
     ) -> Self {
         Self {
-            node: Arc::clone(&router.node),
+            node: Arc::clone(router.node()),
             router: RefCell::new(router),
             bus,
             buffer: RefCell::new(vec![0; READ_BUFFER]),
@@ -256,6 +252,7 @@ impl EventLoop {
             arrived: RefCell::default(),
             ended: Notify::new(),
             waits: Notify::new(),
+            paused: RefCell::default(),
             pauses: Notify::new(),
             targets: Rc::default(),
             over_limit: Notify::new(),
@@ -281,8 +278,8 @@ impl EventLoop {
         let _ = phase.wait_for(|phase| *phase == Phase::Ending).await;
         self.clients.borrow().values().for_each(|client| client.wind_down());
         self.with_router(|router| {
-            router.turn();
-            router.end_all_waits();
+            router.begin_turn();
+            router.handle_shutdown();
         });
         let version = self.router.borrow().version();
         for peer in self.peers.borrow().values() {
@@ -306,22 +303,8 @@ impl EventLoop {
         shown.begin();
         for turn in 0u64.. {
             self.with_router(|router| {
-                router.turn();
-                router.watch_lease();
-                router.publish();
-                router.drop_left_links();
-                router.tend_links();
-                router.settle_transactions();
-                router.retry_timed();
-                // Nodes of the release before this one know nothing of all this.
-                let leads = index == 0 && !router.is_mixed();
-                if leads {
-                    router.tell_news();
-                    router.look_after_transactions();
-                }
-                if leads && turn.is_multiple_of(RENEW_TURNS) {
-                    router.renew_libraries();
-                }
+                router.begin_turn();
+                router.handle_tick(turn);
             });
             let now = self.node.clock.boot();
             let (waiting, bytes) = self.router.borrow().unrouted();
@@ -334,7 +317,7 @@ impl EventLoop {
     }
 
     /// Has the control thread run a command.
-    async fn ask_control(self: Rc<Self>, origin: Asker, args: OwnedArgs) {
+    async fn ask_control(self: Rc<Self>, origin: ReplyTo, args: OwnedArgs) {
         let result = match control::admin::Admin::parse(args.as_args()) {
             Err(error) => Err(error),
             Ok(what) => {
@@ -413,8 +396,8 @@ impl EventLoop {
     async fn follow_topology(self: Rc<Self>, mut topology: watch::Receiver<Version>) {
         loop {
             self.with_router(|router| {
-                router.turn();
-                router.refresh();
+                router.begin_turn();
+                router.handle_topology();
             });
             self.keep_links();
             if topology.changed().await.is_err() {
@@ -427,7 +410,7 @@ impl EventLoop {
     fn keep_links(self: &Rc<Self>) {
         self.links.borrow().iter().for_each(|link| link.topology.notify_one());
         let known = self.links.borrow().len();
-        let peers = self.router.borrow().peers.len();
+        let peers = self.router.borrow().links().count();
         for index in known..peers {
             let link = Rc::new(link::Link::default());
             self.links.borrow_mut().push(Rc::clone(&link));
@@ -443,21 +426,20 @@ impl EventLoop {
                 // Whichever comes first, all requests that wait are looked at.
                 let _ = tokio::time::timeout(RETRY, acked).await;
                 self.with_router(|router| {
-                    router.turn();
-                    router.retry_unrouted();
-                    router.check_waits();
+                    router.begin_turn();
+                    router.handle_retry();
                 });
             }
         }
     }
 
     /// Answers clients of this loop that waited for data and that other loops have served.
-    async fn pass_served_on(self: Rc<Self>, parking: Arc<Parking>, index: usize) {
+    async fn pass_served_on(self: Rc<Self>, shared: Arc<Shared>, index: usize) {
         loop {
-            parking.served(index).await;
+            shared.wait_for_mail(index).await;
             self.with_router(|router| {
-                router.turn();
-                router.take_served();
+                router.begin_turn();
+                router.handle_mailbox();
             });
         }
     }
@@ -469,14 +451,14 @@ impl EventLoop {
             match self.next_deadline.get() {
                 None => changed.await,
                 Some(deadline) => {
-                    let left = Duration::from_nanos(deadline.saturating_sub(self.node.clock.boot()));
+                    let left = deadline.since(BootTime(self.node.clock.boot()));
                     // Whichever comes first, all waits that are over are ended.
                     let _ = tokio::time::timeout(left, changed).await;
                 }
             }
             self.with_router(|router| {
-                router.turn();
-                router.end_overdue();
+                router.begin_turn();
+                router.handle_timeout();
             });
         }
     }
@@ -488,7 +470,7 @@ impl EventLoop {
             while self.node.clients.pause(self.node.clock.boot()) != Pause::Nothing {
                 tokio::time::sleep(PAUSE_TICK).await;
             }
-            let paused = std::mem::take(&mut self.router.borrow_mut().paused);
+            let paused = self.paused.take();
             let clients = self.clients.borrow();
             paused.iter().filter_map(|key| clients.get(key)).for_each(|connection| connection.end_pause());
         }
@@ -516,8 +498,8 @@ impl EventLoop {
     }
 
     /// Turns tracking on for a client, unless it has disconnected while the target of its redirection was looked for.
-    async fn start_tracking(&self, origin: Asker, mode: Arc<Mode>) -> Result<(), CommandError> {
-        let Asker::Client { conn, .. } = origin else { return Ok(()) };
+    async fn start_tracking(&self, origin: ReplyTo, mode: Arc<Mode>) -> Result<(), CommandError> {
+        let ReplyTo::Client { conn, .. } = origin else { return Ok(()) };
         let Some(connection) = self.clients.borrow().get(&conn).cloned() else { return Ok(()) };
         tracking::start(&self.node, &mut connection.session.borrow_mut().client, mode)?;
         if let Some(receipt) = self.node.pubsub.receipt() {
@@ -531,8 +513,8 @@ impl EventLoop {
         loop {
             self.node.pubsub.news.notified().await;
             self.with_router(|router| {
-                router.turn();
-                router.tell_news();
+                router.begin_turn();
+                router.send_pubsub_updates();
             });
         }
     }
@@ -548,7 +530,7 @@ impl EventLoop {
     }
 
     /// Does what a session asked for, and answers.
-    async fn do_later(self: Rc<Self>, origin: Asker, later: Later) {
+    async fn do_later(self: Rc<Self>, origin: ReplyTo, later: Later) {
         let result = match later {
             Later::Sleep(time) => {
                 tokio::time::sleep(time).await;
@@ -573,7 +555,7 @@ impl EventLoop {
             }
             Later::Clients(query) => {
                 return self.with_router(|router| {
-                    router.turn();
+                    router.begin_turn();
                     router.query_clients(origin, query);
                 });
             }
@@ -587,7 +569,7 @@ impl EventLoop {
             }
             Later::Info(info) => {
                 return self.with_router(|router| {
-                    router.turn();
+                    router.begin_turn();
                     router.finish_info(origin, info);
                 });
             }
@@ -606,7 +588,7 @@ impl EventLoop {
             Later::Transfer(transfer) => {
                 let replies = self.targets.transfer(transfer).await;
                 return self.with_router(|router| {
-                    router.turn();
+                    router.begin_turn();
                     match replies {
                         Ok(replies) => router.complete(origin, replies, LogPositions::new()),
                         Err(error) => router.fail(origin, &error),
@@ -628,66 +610,57 @@ impl EventLoop {
     }
 
     fn node_of(&self, peer: u16) -> ringfort_cluster::NodeId {
-        self.router.borrow().peers[usize::from(peer)].node
+        self.router.borrow().links()[peer].node()
     }
 
     fn address_of(&self, peer: u16) -> Option<ringfort_cluster::Address> {
         let router = self.router.borrow();
-        let queue = &router.peers[usize::from(peer)];
-        let node = router.topology().nodes.get(&queue.node)?;
-        router.topology().is_alive(queue.member).then(|| node.info.address.clone())
+        let queue = &router.links()[peer];
+        let node = router.topology().nodes.get(&queue.node())?;
+        router.topology().is_alive(queue.member()).then(|| node.info.address.clone())
     }
 
-    /// Lets `work` use the router, and passes its results on: replies, requests for other threads, and what has to be
-    /// woken.
+    /// Lets `work` use the router, then carries out the router's outputs and wakes the jobs that have work.
     fn with_router<R>(self: &Rc<Self>, work: impl FnOnce(&mut Router) -> R) -> R {
         let mut router = self.router.borrow_mut();
         let result = work(&mut router);
-        router.announce_changes();
-        let ran = router.take_ran();
-        let mut completions = std::mem::take(&mut router.completions);
-        let for_peers = router.take_peer_completions();
-        let for_control = std::mem::take(&mut router.for_control);
-        let for_later = std::mem::take(&mut router.for_later);
-        let waiting = std::mem::take(&mut router.waiting);
-        let dead = std::mem::take(&mut router.dead);
-        if !router.paused.is_empty() {
-            self.pauses.notify_one();
+        let mut ran = router.take_ran();
+        while let Some(output) = router.poll_output() {
+            drop(router);
+            self.carry_out(output, ran);
+            router = self.router.borrow_mut();
+            // A reply may have let a session run further commands.
+            ran |= router.take_ran();
         }
-        if router.has_waiting() {
-            self.waits.notify_one();
+        let Wakeups { retry, evict, resume, replicate, flush_links } = router.poll_wakeups();
+        let jobs = [
+            (retry, &self.waits),
+            (evict, &self.over_limit),
+            (resume, &self.walks),
+            (replicate, &self.replication),
+        ];
+        for (has_work, job) in jobs {
+            if has_work {
+                job.notify_one();
+            }
         }
-        if router.over_limit {
-            self.over_limit.notify_one();
+        if flush_links {
+            self.arrivals.send.raise();
         }
-        if router.is_walking() {
-            self.walks.notify_one();
-        }
-        let next_deadline = router.next_deadline();
+        let next_deadline = router.poll_timeout();
         if self.next_deadline.replace(next_deadline) != next_deadline {
             self.deadline.notify_one();
         }
-        if router.logged {
-            router.logged = false;
-            self.replication.notify_one();
-        }
-        let links_owed = router.peers.iter().any(|peer| !peer.out.is_empty() || peer.close);
-        drop(router);
-        for (origin, args) in for_control {
-            tasks::local("control", Rc::clone(self).ask_control(origin, args));
-        }
-        for (origin, later) in for_later {
-            tasks::local("later", Rc::clone(self).do_later(origin, later));
-        }
-        for connection in waiting.iter().filter_map(|key| self.clients.borrow().get(key).cloned()) {
-            connection.begin_to_wait();
-        }
-        for connection in dead.iter().filter_map(|key| self.peers.borrow().get(key).cloned()) {
-            connection.close();
-        }
-        for completion in completions.drain(..) {
-            let connection = self.clients.borrow().get(&completion.conn).cloned();
-            if let Some(connection) = connection {
+        result
+    }
+
+    /// Carries out one output of the router. `ran` says whether replies rely on this node's lease.
+    fn carry_out(self: &Rc<Self>, output: Output, ran: bool) {
+        let client = |conn: ConnKey| self.clients.borrow().get(&conn).cloned();
+        let peer = |conn: ConnKey| self.peers.borrow().get(&conn).cloned();
+        match output {
+            Output::Reply(completion) => {
+                let Some(connection) = client(completion.conn) else { return };
                 let is_large = completion.reply.len() >= MEASURED_FROM;
                 connection.complete(
                     completion,
@@ -700,31 +673,25 @@ impl EventLoop {
                 }
                 self.owe_client(&connection);
             }
-        }
-        if (1..=COMPLETIONS_KEPT).contains(&completions.capacity()) {
-            let mut router = self.router.borrow_mut();
-            if router.completions.is_empty() {
-                // Its memory is used again.
-                router.completions = completions;
-            }
-        }
-        for completion in for_peers {
-            let connection = self.peers.borrow().get(&completion.conn).cloned();
-            if let Some(connection) = connection {
+            Output::PeerReply(completion) => {
+                let Some(connection) = peer(completion.conn) else { return };
                 connection.out.borrow_mut().tail().extend_from_slice(&completion.frame);
                 connection.ran_here.set(connection.ran_here.get() | ran);
                 self.owe_peer(&connection);
             }
+            Output::Control(origin, args) => {
+                tasks::local("control", Rc::clone(self).ask_control(origin, args))
+            }
+            Output::Later(origin, later) => tasks::local("later", Rc::clone(self).do_later(origin, later)),
+            Output::Blocked(conn) => {
+                client(conn).into_iter().for_each(|connection| connection.begin_to_wait())
+            }
+            Output::Paused(conn) => {
+                self.paused.borrow_mut().push(conn);
+                self.pauses.notify_one();
+            }
+            Output::ClosePeer(conn) => peer(conn).into_iter().for_each(|connection| connection.close()),
         }
-        if links_owed {
-            self.arrivals.send.raise();
-        }
-        // A reply may have resumed a transaction whose next command needs this loop.
-        let for_later = std::mem::take(&mut self.router.borrow_mut().for_later);
-        for (origin, later) in for_later {
-            tasks::local("later", Rc::clone(self).do_later(origin, later));
-        }
-        result
     }
 
     /// Notes that a client may be owed something.
@@ -791,8 +758,8 @@ impl EventLoop {
             self.owed.replace(owed);
         }
         let mut router = self.router.borrow_mut();
-        router.counted.bytes_out += bytes_out;
-        for (link, queue) in self.links.borrow().iter().zip(&mut router.peers) {
+        router.count_sent(bytes_out);
+        for (link, queue) in self.links.borrow().iter().zip(router.links_mut().iter_mut()) {
             link.flush(queue);
         }
         self.account_router(&router, spare.bytes());

@@ -16,7 +16,7 @@ use crate::{
     env::Clock,
     env::net::{StdStream, TcpListener, TcpStream},
     node::testing,
-    routing::frame,
+    router::frame,
     store::{Key, Role},
     tls::Connection,
 };
@@ -50,7 +50,7 @@ fn with_silent_loop(test: impl AsyncFnOnce(Rc<EventLoop>, Arc<Reads>)) {
         let clock = Arc::new(Reads::default());
         let node = Node { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..testing::node() };
         let bus = Arc::new(Bus::new(node.id, ""));
-        let router = Router::new(Arc::new(node), Arc::new(Parking::new(1)), 0, 7);
+        let router = Router::new(Arc::new(node), Arc::new(Shared::new(1)), 0, 7);
         let (control, _commands) = mpsc::unbounded_channel();
         let this = Rc::new(EventLoop::new(router, bus, Arc::default(), control, Default::default()));
         test(this, clock).await;
@@ -172,7 +172,7 @@ fn commands_that_are_held_up_run_though_their_client_has_ended_its_sending_side(
             let this = Rc::clone(&this);
             async move { answers_to_the_last(&this, &sent).await }
         });
-        until(|| !this.router.borrow().paused.is_empty() || this.node.tallies.calls() > 0).await;
+        until(|| !this.paused.borrow().is_empty() || this.node.tallies.calls() > 0).await;
         let_all_run(100).await;
         assert_eq!(this.clients.borrow().len(), 1, "it still waits for its replies");
         this.node.clients.unpause();
@@ -310,7 +310,7 @@ async fn reads_at_rest(clock: &Reads) -> u64 {
 /// A request as a peer sends it.
 fn peer_request(id: u32, words: &[&str]) -> Vec<u8> {
     let command = command(words);
-    let (db, resp, user, silent, waits, waited, last_look) =
+    let (db, resp, user, silent, waits, waited, last_attempt) =
         (0, Resp::V2, crate::acl::UserId::NODE, false, None, false, false);
     let request = frame::PeerRequest {
         id,
@@ -321,9 +321,9 @@ fn peer_request(id: u32, words: &[&str]) -> Vec<u8> {
         silent,
         waits,
         waited,
-        last_look,
+        last_attempt,
         is_independent: false,
-        trace: crate::routing::TraceLevel::Off,
+        trace: crate::router::TraceLevel::Off,
         command: &command,
     };
     let mut frame = Vec::new();
@@ -338,9 +338,9 @@ fn a_peer_that_takes_no_requests_leaves_the_loop_at_rest() {
         topology.apply(&ringfort_cluster::Change::Admit(testing::info(2))).unwrap();
         testing::adopt(&this.node, topology);
         this.with_router(|router| {
-            router.refresh();
+            router.handle_topology();
             // There is no node behind this connection, so nobody is to look for one.
-            router.peers[0].member.incarnation = ringfort_cluster::Incarnation(0);
+            router.links_mut()[0].set_incarnation(ringfort_cluster::Incarnation(0));
         });
         let (mut there, stream) = connected().await;
         let link = Rc::new(link::Link::default());
@@ -352,10 +352,10 @@ fn a_peer_that_takes_no_requests_leaves_the_loop_at_rest() {
         let_all_run(10).await;
         // More than both sockets take.
         let sent: Vec<u8> = (0..32 << 20).map(|at: u32| (at >> 8) as u8).collect();
-        let before = this.router.borrow().peers[0].out.len();
-        this.with_router(|router| router.peers[0].out.tail().extend_from_slice(&sent));
+        let before = this.router.borrow().links()[0].unsent();
+        this.with_router(|router| router.links_mut()[0].out_mut().tail().extend_from_slice(&sent));
         let_all_run(10).await;
-        let left = || this.router.borrow().peers[0].out.len();
+        let left = || this.router.borrow().links()[0].unsent();
         assert!(before == 0 && left() > 0);
         let read = reads_at_rest(&clock).await;
         assert!(left() > 0 && read < 100, "{} bytes are left, and the clock was read {read} times", left());

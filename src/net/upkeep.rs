@@ -39,7 +39,7 @@ impl EventLoop {
             for shard in (0..self.node.store.shards()).skip(index).step_by(loops).map(ShardId) {
                 while self.node.store.is_due(shard, self.node.clock.wall_ms()) {
                     let more = self.with_router(|router| {
-                        router.turn();
+                        router.begin_turn();
                         router.expire_some(shard)
                     });
                     tokio::task::yield_now().await;
@@ -81,7 +81,7 @@ impl EventLoop {
             }
             loop {
                 let more = self.with_router(|router| {
-                    router.turn();
+                    router.begin_turn();
                     router.evict_some()
                 });
                 tokio::task::yield_now().await;
@@ -98,8 +98,8 @@ impl EventLoop {
             self.walks.notified().await;
             loop {
                 let more = self.with_router(|router| {
-                    router.turn();
-                    router.walk_on()
+                    router.begin_turn();
+                    router.resume_yielded()
                 });
                 if !more {
                     break;

@@ -14,15 +14,15 @@ use crate::{
     commands::{CommandError, access},
     control::What,
     env::files,
-    routing::{Asker, LogPositions},
+    router::{LogPositions, ReplyTo},
     runtime::tasks,
 };
 
 impl EventLoop {
     /// Changes users on all nodes, and answers.
-    pub(super) async fn edit_users(self: &Rc<Self>, origin: Asker, edit: Edit) {
+    pub(super) async fn edit_users(self: &Rc<Self>, origin: ReplyTo, edit: Edit) {
         let connection = match origin {
-            Asker::Client { conn, .. } => self.clients.borrow().get(&conn).cloned(),
+            ReplyTo::Client { conn, .. } => self.clients.borrow().get(&conn).cloned(),
             _ => None,
         };
         let changes =
@@ -40,7 +40,7 @@ impl EventLoop {
     }
 
     /// Replaces all users by those in a file, and answers.
-    pub(super) async fn load_users(self: &Rc<Self>, origin: Asker, path: String) {
+    pub(super) async fn load_users(self: &Rc<Self>, origin: ReplyTo, path: String) {
         match beside({
             let path = path.clone();
             move || files::read(Path::new(&path))

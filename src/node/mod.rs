@@ -118,6 +118,16 @@ impl Node {
         Member { node: self.id, incarnation: Incarnation(self.incarnation.load(Ordering::Acquire)) }
     }
 
+    /// Counts and samples a committed script or transaction if its keys are in several shards.
+    pub fn record_transaction<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let (keys, rules) = (Vec::from_iter(keys), self.store.slot_rules());
+        let mut shards = keys.iter().map(|key| self.store.shard_of(rules.in_force.slot(key)));
+        if shards.next().is_some_and(|first| shards.any(|shard| shard != first)) {
+            self.stats.cross_shard_transactions.add(1);
+            self.stats.recent_cross_shard.record(self.clock.boot(), &rules.in_force, &keys);
+        }
+    }
+
     /// Asks the allocator how much memory is in use.
     pub fn measure_memory(&self) {
         self.memory.refresh(&self.store, self.memory_for_clients());

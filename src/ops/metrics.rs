@@ -296,6 +296,11 @@ pub const METRICS: &[Metric] = &[
         "Requests that had to wait because nobody served their shard.",
         |stats| &stats.held,
     ),
+    count(
+        "routing_cross_shard_transactions_total",
+        "Scripts and transactions with keys in several shards that this node has coordinated and committed.",
+        |stats| &stats.cross_shard_transactions,
+    ),
     gauge(
         "routing_parked_requests",
         "Requests that wait now for data that this node serves, of clients of any node.",

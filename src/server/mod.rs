@@ -57,8 +57,8 @@ use crate::{
     node::{Node, memory::Memory, snapshots::Snapshots},
     ops::{self, Ops, Watched, login::AtStart},
     replication,
-    routing::{
-        Parking,
+    router::{
+        Shared,
         workers::{WORKERS, work},
     },
     runtime::{stopping::Stop, tasks},
@@ -426,7 +426,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
 
     let (phase, phases) = watch::channel(Phase::Serving);
     let (retired, mut all_retired) = mpsc::unbounded_channel();
-    let parking = Arc::new(Parking::new(options.threads));
+    let shared = Arc::new(Shared::new(options.threads));
     let (running, mut all_ended) = mpsc::channel::<()>(1);
     let grown = Arc::new(Notify::new());
     let mut followed = Some(followed);
@@ -462,16 +462,16 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
             beside,
             phase: phases.clone(),
             retired: retired.clone(),
-            parking: Arc::clone(&parking),
+            shared: Arc::clone(&shared),
             seed: u64::from_le_bytes(random::bytes()),
         };
         net::start(start, running.clone())?;
     }
     for index in 0..WORKERS {
-        let (node, parking) = (Arc::clone(&node), Arc::clone(&parking));
+        let (node, shared) = (Arc::clone(&node), Arc::clone(&shared));
         let seed = u64::from_le_bytes(random::bytes());
         tasks::thread(&format!("worker-{index}"), move || {
-            work(node, parking, seed);
+            work(node, shared, seed);
             Ok(())
         })?;
     }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::{Session, queue::Queue, transaction::NOT_HERE};
 use crate::{
     commands::{Reply, Run, error::is_error, session::Later, transactions::request::Call},
-    routing::{Router, WaitFor},
+    router::{Router, WaitFor},
 };
 
 /// A reply to EXEC in the making.
@@ -66,7 +66,7 @@ impl Session {
             } else {
                 let mark = out.mark();
                 later = self.run_queued(&call, out, router);
-                router.tally.call(call.command.number, 0);
+                router.tally().call(call.command.number, 0);
                 if later.is_some() {
                     break;
                 }
@@ -79,7 +79,7 @@ impl Session {
         if let Some(later) = later {
             return Progress::Suspended(Box::new(assembly), later);
         }
-        router.reload();
+        router.reload_settings();
         self.speak();
         Progress::Done(assembly.out.into_bytes())
     }
@@ -99,7 +99,7 @@ impl Session {
                     }
                     // The limit is in force. The control thread saves it after this reply.
                     Later::Configure(plan) if plan.only_saves_limit() => {
-                        router.node.config.limit_changed.notify_one();
+                        router.node().config.limit_changed.notify_one();
                         out.ok();
                     }
                     Later::Feed { .. } | Later::Stop(..) => out.error(&NOT_HERE),

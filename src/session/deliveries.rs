@@ -15,7 +15,7 @@ use crate::{
         Command, Run, Signal,
         transactions::{Step, request::Call},
     },
-    routing::{Asker, Completion, Flush, Publisher, Router},
+    router::{Completion, Flush, Publisher, ReplyTo, Router},
 };
 
 /// The write of a tracking client that the connection is blocked on, if there is one.
@@ -55,7 +55,7 @@ impl Session {
     ) -> bool {
         let Some(next) = self.publisher_of(command, args, router) else { return false };
         if let Some(last) = self.publisher.filter(|last| *last != next || next == Publisher::Any) {
-            if self.output.holes() > 0 {
+            if self.output.reply_slots() > 0 {
                 // The last message may not even be published yet.
                 self.postponed = true;
                 return true;
@@ -63,9 +63,9 @@ impl Session {
             if let Some(flush) = router.flush_of_messages(last)
                 && !ringfort_cluster::host::mistake("overtake_messages")
             {
-                let hole = self.output.leave_hole(true, command, 0);
-                (self.blocked_on, self.publisher) = (Some(hole), None);
-                router.flush(Asker::Client { conn: self.key, hole }, flush);
+                let reply_slot = self.output.reserve_slot(true, command, 0);
+                (self.blocked_on, self.publisher) = (Some(reply_slot), None);
+                router.flush(ReplyTo::Client { conn: self.key, reply_slot }, flush);
                 return true;
             }
         }
@@ -80,7 +80,7 @@ impl Session {
         args: Args<'_>,
         router: &mut Router,
     ) -> Option<Publisher> {
-        if !router.node.pubsub.has_audience() || self.client.door == PortKind::Cluster {
+        if !router.node().pubsub.has_audience() || self.client.door == PortKind::Cluster {
             return None;
         }
         let mut is_publishing_script = |call: &Call<'_>| {
@@ -116,7 +116,7 @@ impl Session {
             let may_change_any = matches!(command.run, Run::Script(_)) || command.keys.is_empty();
             command.may_write()
                 && (may_change_any
-                    || router.node.pubsub.is_tracked(self.client.shared.id, command.names(args)))
+                    || router.node().pubsub.is_tracked(self.client.shared.id, command.names(args)))
         };
         match command.run {
             Run::Transaction(Step::Exec) => {
@@ -127,15 +127,15 @@ impl Session {
     }
 
     /// Makes the invalidations for the command that has just run precede the replies to all later commands.
-    /// `is_answered`: it has left no hole.
+    /// `is_answered`: it has left no reply slot.
     pub(super) fn await_invalidations(&mut self, is_answered: bool, router: &mut Router) {
         router.announce_changes();
-        if let Some((hole, _)) = self.output.last_hole().filter(|_| !is_answered) {
-            self.blocked_on = Some(hole);
+        if let Some((reply_slot, _)) = self.output.last_reply_slot().filter(|_| !is_answered) {
+            self.blocked_on = Some(reply_slot);
             self.own_write.0 = Some(Box::new(Stage::Running));
         }
         // The mailbox is emptied before the next command, but only once all replies are there.
-        self.postponed = self.output.holes() > 0;
+        self.postponed = self.output.reply_slots() > 0;
         self.empty_mailbox();
     }
 
@@ -146,7 +146,7 @@ impl Session {
         completion: Completion,
         router: &Router,
     ) -> Option<Completion> {
-        let Some(stage) = self.own_write.0.take_if(|_| self.blocked_on == Some(completion.hole)) else {
+        let Some(stage) = self.own_write.0.take_if(|_| self.blocked_on == Some(completion.reply_slot)) else {
             return Some(completion);
         };
         match *stage {
@@ -167,7 +167,7 @@ impl Session {
     pub(super) fn flush_invalidations(&mut self, router: &mut Router) {
         let answered = self.own_write.0.take_if(|stage| matches!(**stage, Stage::Answered(..)));
         if let Some(Stage::Answered(write, flush)) = answered.map(|stage| *stage) {
-            router.flush(Asker::Client { conn: self.key, hole: write.hole }, flush);
+            router.flush(ReplyTo::Client { conn: self.key, reply_slot: write.reply_slot }, flush);
             self.own_write.0 = Some(Box::new(Stage::Flushing(write)));
         }
     }

@@ -14,7 +14,7 @@ use ringfort_cluster::ShardId;
 
 use crate::{
     commands::{Command, Run, Signal},
-    routing::Hole,
+    router::ReplySlot,
 };
 
 /// A kind of request that others may have to wait for.
@@ -89,20 +89,21 @@ pub(super) struct Oldest([Option<OldestOfKind>; Kind::ALL.len()]);
 
 #[derive(Clone, Copy, Debug)]
 struct OldestOfKind {
-    hole: Hole,
+    reply_slot: ReplySlot,
     shard: Option<ShardId>,
     /// The oldest request in another shard than `shard`.
-    elsewhere: Option<Hole>,
+    elsewhere: Option<ReplySlot>,
 }
 
 impl Oldest {
     /// Summarises unanswered requests, which are given oldest first.
-    pub(super) fn of(requests: impl Iterator<Item = (Hole, Footprint)>) -> Self {
+    pub(super) fn of(requests: impl Iterator<Item = (ReplySlot, Footprint)>) -> Self {
         let mut oldest = Self::default();
-        for (hole, Footprint { kind, shard }) in requests {
-            let first = oldest.0[kind as usize].get_or_insert(OldestOfKind { hole, shard, elsewhere: None });
+        for (reply_slot, Footprint { kind, shard }) in requests {
+            let first =
+                oldest.0[kind as usize].get_or_insert(OldestOfKind { reply_slot, shard, elsewhere: None });
             if shard != first.shard {
-                first.elsewhere.get_or_insert(hole);
+                first.elsewhere.get_or_insert(reply_slot);
             }
         }
         oldest
@@ -113,13 +114,13 @@ impl Oldest {
         Kind::ALL.into_iter().filter(|kind| self.0[*kind as usize].is_some()).fold(Kinds::NONE, Kinds::with)
     }
 
-    /// Whether a request of one of these kinds is older than `hole`, and not in `shard`.
-    pub(super) fn has_before(&self, hole: Hole, kinds: Kinds, shard: Option<ShardId>) -> bool {
+    /// Whether a request of one of these kinds is older than `reply slot`, and not in `shard`.
+    pub(super) fn has_before(&self, reply_slot: ReplySlot, kinds: Kinds, shard: Option<ShardId>) -> bool {
         let awaited = Kind::ALL.into_iter().filter(|kind| kinds.contains(*kind));
         awaited.filter_map(|kind| self.0[kind as usize]).any(|first| {
             let is_same_shard = shard.is_some() && shard == first.shard;
-            let oldest = if is_same_shard { first.elsewhere } else { Some(first.hole) };
-            oldest.is_some_and(|oldest| oldest.0 < hole.0)
+            let oldest = if is_same_shard { first.elsewhere } else { Some(first.reply_slot) };
+            oldest.is_some_and(|oldest| oldest.0 < reply_slot.0)
         })
     }
 }
@@ -131,12 +132,12 @@ mod tests {
     #[test]
     fn a_request_waits_only_for_older_ones_of_the_awaited_kinds_in_other_shards() {
         let requests = [(1, Kind::Write, Some(7)), (3, Kind::Push, Some(8)), (5, Kind::Write, None)];
-        let footprint = |(hole, kind, shard): (u64, Kind, Option<u16>)| {
-            (Hole(hole), Footprint { kind, shard: shard.map(ShardId) })
+        let footprint = |(reply_slot, kind, shard): (u64, Kind, Option<u16>)| {
+            (ReplySlot(reply_slot), Footprint { kind, shard: shard.map(ShardId) })
         };
         let oldest = Oldest::of(requests.into_iter().map(footprint));
-        let waits = |hole, kind: Kind, shard: Option<u16>| {
-            oldest.has_before(Hole(hole), kind.awaits(false), shard.map(ShardId))
+        let waits = |reply_slot, kind: Kind, shard: Option<u16>| {
+            oldest.has_before(ReplySlot(reply_slot), kind.awaits(false), shard.map(ShardId))
         };
         assert!(!waits(0, Kind::Push, Some(8)));
         assert!(waits(2, Kind::Push, Some(8)) && waits(2, Kind::Publish, None));

@@ -1,8 +1,8 @@
-//! One client connection, as a pure state machine: bytes in, bytes and holes out.
+//! One client connection, as a pure state machine: bytes in, bytes and reply slots out.
 //!
 //! A [`Session`] is fed what its client sent and the router of its loop. It parses commands where they lie, checks
 //! them in Redis' order (arity, authentication, state), and runs each: at once where this node owns its keys,
-//! else by a hole in its [`Output`] that the router fills later. It knows no socket and no clock.
+//! else by a reply slot in its [`Output`] that the router fills later. It knows no socket and no clock.
 
 mod assembly;
 mod deliveries;
@@ -10,6 +10,7 @@ mod footprint;
 mod order;
 mod output;
 mod queue;
+mod script_group;
 mod scripts;
 mod short;
 #[cfg(test)]
@@ -37,9 +38,9 @@ use crate::{
         reply::Mark,
         session::{Later, SessionHandler},
     },
-    routing::{
-        Asker, Completion, ConnKey, Executed, Hole, Place, Publisher, Request, Router, Seen, TraceLevel,
-        WaitFor, is_walk,
+    router::{
+        Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen,
+        TraceLevel, WaitFor, is_walk,
     },
     store::Key,
     telemetry::commandlog::{Kind, kept},
@@ -90,12 +91,13 @@ pub struct Session {
     pub writes: Writes,
     key: ConnKey,
     /// The reply that the next command waits for.
-    blocked_on: Option<Hole>,
+    blocked_on: Option<ReplySlot>,
     /// It has subscribed, and other nodes do not know it yet.
     awaits_receipt: bool,
     /// The next command waits until all replies are there.
     postponed: bool,
     backlog: Backlog,
+    group: Option<Box<script_group::OpenGroup>>,
     own_write: OwnWrite,
     /// The node that published its last message, unless all nodes are known to have that.
     publisher: Option<Publisher>,
@@ -134,6 +136,7 @@ impl Session {
             awaits_receipt: false,
             postponed: false,
             backlog: Backlog::default(),
+            group: None,
             own_write: OwnWrite::default(),
             publisher: None,
             parser: Parser::new(),
@@ -163,14 +166,14 @@ impl Session {
         if !self.has_more {
             self.output.begin_pipeline();
         }
-        let users = &router.node.users;
+        let users = &router.node().users;
         if self.client.users_version != users.version() && !self.client.renew_user(users) {
             self.client.closing = true;
         }
         // MONITOR lines of earlier commands come before the replies to what is run now.
         self.empty_mailbox();
-        router.client = self.client.shared.id;
-        let mut batch = std::mem::take(&mut router.batch);
+        router.set_client(self.client.shared.id);
+        let mut batch = router.take_batch();
         let mut slice = TimeSlice::begin(router);
         // Whether commands may take the short path; to be found out again after each that did not.
         let mut may_be_short = None;
@@ -200,12 +203,12 @@ impl Session {
             used += len;
             may_be_short = None;
         }
-        batch.clear();
-        router.batch = batch;
+        router.return_batch(batch);
+        self.start_group(router);
         if self.backlog.is_due() {
             self.release_backlog(router);
         }
-        (router.client, router.writer) = (0, None);
+        router.set_client(0);
         if !self.is_about_to_wait() {
             self.tell_last();
         }
@@ -220,10 +223,10 @@ impl Session {
 
     /// Starts the requests that have waited for earlier replies.
     pub fn release(&mut self, router: &mut Router) {
-        router.client = self.client.shared.id;
+        router.set_client(self.client.shared.id);
         self.release_backlog(router);
         self.flush_invalidations(router);
-        (router.client, router.writer) = (0, None);
+        router.set_client(0);
     }
 
     /// [`Self::receive`] for input of which a long value may keep the memory.
@@ -234,14 +237,14 @@ impl Session {
         used
     }
 
-    /// Takes input that no [batch](crate::routing::Batch) takes: a command that comes in parts, was typed by a person,
+    /// Takes input that no [batch](crate::router::Batch) takes: a command that comes in parts, was typed by a person,
     /// or breaks the protocol. Returns how many bytes were used; `None` if they must be given again.
     fn receive_odd(&mut self, input: &[u8], router: &mut Router) -> Option<usize> {
         let limits = self.limits(router);
         let memory = self.memory.clone();
         // All sessions of a loop share its buffer for arguments. Only a command that has come in part keeps its own.
         let mut spans =
-            std::mem::take(if self.parser.is_within() { &mut self.spans } else { &mut router.spans });
+            std::mem::take(if self.parser.is_within() { &mut self.spans } else { router.spans_mut() });
         let used = match self.parser.parse(input, &mut spans, &limits) {
             Ok(Parsed::Command { len }) => {
                 let args = Args::new(&input[..len], &spans).in_memory(memory.as_ref());
@@ -268,7 +271,7 @@ impl Session {
             self.spans = spans;
         } else if spans.capacity() <= SPANS_KEPT {
             spans.clear();
-            router.spans = spans;
+            *router.spans_mut() = spans;
         }
         used
     }
@@ -281,7 +284,7 @@ impl Session {
 
     /// What the client may send now.
     fn limits(&self, router: &Router) -> Limits {
-        Limits { authenticated: self.client.authenticated, ..router.settings.protocol }
+        Limits { authenticated: self.client.authenticated, ..router.settings().protocol }
     }
 
     /// How many bytes are missing, at least, of a command that has come in part; 0 if it waits for none.
@@ -306,7 +309,7 @@ impl Session {
         !self.client.closing
             && !self.paused
             && self.blocked_on.is_none()
-            && (!self.postponed || self.output.holes() == 0)
+            && (!self.postponed || self.output.reply_slots() == 0)
             && self.output.has_room()
     }
 
@@ -357,7 +360,7 @@ impl Session {
 
     /// Moves invalidations that another client has redirected to this one into its mailbox.
     pub fn collect_redirected(&mut self, router: &Router) {
-        router.node.pubsub.collect_redirected(&self.client.mailbox(), router.now.boot);
+        router.node().pubsub.collect_redirected(&self.client.mailbox(), router.now().boot);
     }
 
     /// Whether its command waits for data. Its socket is read meanwhile, to notice when the client goes.
@@ -375,7 +378,7 @@ impl Session {
     pub fn is_idle(&self) -> bool {
         let client = &self.client;
         let listens = client.monitors || client.follows || client.subscriptions > 0;
-        self.output.holes() == 0 && !self.paused && !listens
+        self.output.reply_slots() == 0 && !self.paused && !listens
     }
 
     /// Adds what is in the mailbox to the output. Messages come after the reply that confirms the subscription.
@@ -383,7 +386,7 @@ impl Session {
         let Some(mailbox) = &self.client.mailbox else { return };
         // Who caches must not be told of a change before the reply that it makes old.
         let is_late =
-            self.client.tracking.is_some() && self.output.holes() > usize::from(self.waits_for_data());
+            self.client.tracking.is_some() && self.output.reply_slots() > usize::from(self.waits_for_data());
         if self.awaits_receipt || is_late {
             return;
         }
@@ -398,21 +401,21 @@ impl Session {
     /// A reply from elsewhere is there.
     pub fn complete(&mut self, completion: Completion, router: &mut Router) {
         let Some(completion) = self.after_invalidations(completion, router) else { return };
-        let Completion { hole, reply, written, asked, slow, .. } = completion;
+        let Completion { reply_slot, reply, written, asked, slow, .. } = completion;
         self.backlog.note_reply();
         self.writes.note(&written);
-        let Some(reply) = self.whole_reply(hole, reply, router) else { return };
+        let Some(reply) = self.whole_reply(reply_slot, reply, router) else { return };
         let (bytes, error) = (reply.len() as u64, is_error(&reply).then(|| reply.clone()));
         if let Some(error) = &error {
             self.writes.note_error(error);
         }
-        if let Some(command) = self.output.fill(hole, reply)
+        if let Some(command) = self.output.fill(reply_slot, reply)
             && let Some(error) = error
         {
             router.note_error(Some(command), &error);
         }
         self.output.set_gathered(router.gathered(self.key));
-        if self.blocked_on == Some(hole) {
+        if self.blocked_on == Some(reply_slot) {
             self.blocked_on = None;
             self.awaits_receipt = false;
             self.client.shared.set_blocked(false);
@@ -429,34 +432,42 @@ impl Session {
     /// Whether a command needs the replies of all earlier ones first.
     fn must_come_later(&mut self, args: Args<'_>) -> bool {
         let is_late = || AFTER_ALL.iter().any(|name| args.at(0).eq_ignore_ascii_case(name));
-        self.postponed = self.output.holes() > 0 && is_late();
+        self.postponed = self.output.reply_slots() > 0 && is_late();
         self.postponed
     }
 
     /// Runs a command, or answers that it cannot be run. Returns `false` if it must wait for earlier replies, or for
     /// the end of CLIENT PAUSE: then it is to be given again.
     fn command(&mut self, seen: &Seen<'_>, router: &mut Router) -> bool {
+        if self.group.is_some()
+            && !seen.command.is_some_and(|command| self.joins_group(command, seen.args, router))
+        {
+            self.start_group(router);
+            return false;
+        }
         if self.must_come_later(seen.args) {
             return false;
         }
         if seen.command.is_none() && is_http(seen.args.at(0)) {
-            router.node.clients.browsers.warn(&self.client.shared.peer, router.now.boot);
+            router.node().clients.browsers.warn(&self.client.shared.peer, router.now().boot);
             self.client.closing = true;
             return true;
         }
         let checked = self.check(seen, router);
-        if router.pause != Pause::Nothing
+        if router.pause() != Pause::Nothing
             && let Ok(command) = checked
-            && (holds_up(router.pause, command) || self.exec_writes(command) && router.pause == Pause::Writes)
+            && (holds_up(router.pause(), command)
+                || self.exec_writes(command) && router.pause() == Pause::Writes)
         {
             (self.paused, self.last) = (true, Some(command));
             self.client.shared.set_paused(true);
-            router.paused.push(self.key);
+            router.note_paused(self.key);
             return false;
         }
         let mut invalidates = false;
         if let Ok(command) = checked
             && !self.queues(command)
+            && self.group.is_none()
         {
             self.postponed = self.needs_all_replies(command, seen.args, router);
             if self.postponed || self.awaits_messages(command, seen.args, router) {
@@ -464,7 +475,7 @@ impl Session {
             }
             invalidates = self.may_invalidate_own_cache(command, seen.args, router);
         }
-        let holes = self.output.holes();
+        let reply_slots = self.output.reply_slots();
         self.client.replies = match self.client.replies {
             Replies::SkipNext => Replies::Skip,
             Replies::Skip => Replies::On,
@@ -489,7 +500,7 @@ impl Session {
                 self.break_transaction();
                 router.note_error(None, self.output.since(mark));
                 if let Ok(command) = commands::named(seen.args) {
-                    router.tally.refuse(command.number);
+                    router.tally().refuse(command.number);
                 }
             }
         }
@@ -502,7 +513,7 @@ impl Session {
             self.output.tail().rewind(mark);
         }
         if invalidates {
-            self.await_invalidations(self.output.holes() == holes, router);
+            self.await_invalidations(self.output.reply_slots() == reply_slots, router);
         }
         true
     }
@@ -518,19 +529,19 @@ impl Session {
         is_elsewhere: bool,
         router: &mut Router,
     ) {
-        let lap = router.stopwatch.lap(&*router.node.clock);
+        let lap = router.lap();
         let nanos = lap.filter(|_| !is_elsewhere);
-        router.tally.call(command.number, router.stopwatch.took());
+        router.tally().call(command.number, router.stopwatch().took());
         if is_error(self.output.since(mark)) {
             router.note_error(Some(command), self.output.since(mark));
         }
         let (request, reply) = (seen.len as u64, self.output.written_since(mark) as u64);
         if lap.is_some()
-            || router.settings.stands_out(Kind::LargeRequest, request)
-            || router.settings.stands_out(Kind::LargeReply, reply)
+            || router.settings().stands_out(Kind::LargeRequest, request)
+            || router.settings().stands_out(Kind::LargeReply, reply)
         {
             self.look_closer(command, seen.args, nanos, request, reply, router);
-            if router.watched && !is_refusal(self.output.since(mark)) && !self.is_shown_later() {
+            if router.is_monitored() && !is_refusal(self.output.since(mark)) && !self.is_shown_later() {
                 self.show(command, seen.args, router);
             }
         }
@@ -567,7 +578,7 @@ impl Session {
         let measures =
             [(Kind::Slow, micros), (Kind::LargeRequest, Some(request)), (Kind::LargeReply, Some(reply))];
         for (kind, value) in measures {
-            if let Some(value) = value.filter(|value| router.settings.stands_out(kind, *value)) {
+            if let Some(value) = value.filter(|value| router.settings().stands_out(kind, *value)) {
                 let mut args = kept(args);
                 commands::secrets::redact(command, &mut args);
                 self.note(kind, value, args, router);
@@ -578,7 +589,7 @@ impl Session {
     /// Sends the MONITOR line of a command to all clients that watch. If its own client is one of them, that gets it at
     /// once.
     fn show(&mut self, command: &'static Command, args: Args<'_>, router: &Router) {
-        commands::monitor::show(&router.node, &self.client, command, args);
+        commands::monitor::show(router.node(), &self.client, command, args);
         // The replies of a server that follows this node are dropped, and its mail is not among them.
         if !self.client.follows && !matches!(self.client.replies, Replies::Off | Replies::Skip) {
             self.empty_mailbox();
@@ -635,7 +646,7 @@ impl Session {
             Err(denied) => {
                 let context = if self.is_queueing() { Context::Multi } else { Context::Toplevel };
                 let call = (command, args);
-                access::note(&router.node, router.now, Some(shared), user, context, call, denied);
+                access::note(router.node(), router.now(), Some(shared), user, context, call, denied);
                 let why = access::explain(user, command, denied);
                 Err(CommandError::Quoting([b"NOPERM ", &why[..]].concat()))
             }
@@ -653,9 +664,9 @@ impl Session {
         let args = seen.args;
         match command.run {
             Run::Session(_) if let Some(millis) = commands::waitaof::blocks_for(command, args) => {
-                let hole = self.output.leave_hole(discard, command, 0);
-                self.blocked_on = Some(hole);
-                router.wait_for_aof(Asker::Client { conn: self.key, hole }, millis);
+                let reply_slot = self.output.reserve_slot(discard, command, 0);
+                self.blocked_on = Some(reply_slot);
+                router.wait_for_aof(ReplyTo::Client { conn: self.key, reply_slot }, millis);
             }
             Run::Session(_)
                 if command.signal == Signal::Publish
@@ -664,9 +675,11 @@ impl Session {
             Run::Wait => self.wait(command, args, discard, router),
             Run::Transaction(step) => return self.transact(command, step, args, discard, router),
             Run::Control => {
-                let origin =
-                    Asker::Client { conn: self.key, hole: self.output.leave_hole(discard, command, 0) };
-                router.for_control.push((origin, args.into()));
+                let origin = ReplyTo::Client {
+                    conn: self.key,
+                    reply_slot: self.output.reserve_slot(discard, command, 0),
+                };
+                router.run_control(origin, args.into());
             }
             _ => return self.run_on_data(command, seen, discard, router),
         }
@@ -677,10 +690,10 @@ impl Session {
         match WaitFor::parse(args) {
             Err(error) => self.output.tail().error(&error),
             Ok(what) => {
-                let hole = self.output.leave_hole(discard, command, 0);
-                self.blocked_on = Some(hole);
-                let written = self.writes.for_wait(&router.node.topology.load());
-                router.wait(Asker::Client { conn: self.key, hole }, what, written);
+                let reply_slot = self.output.reserve_slot(discard, command, 0);
+                self.blocked_on = Some(reply_slot);
+                let written = self.writes.for_wait(&router.node().topology.load());
+                router.wait(ReplyTo::Client { conn: self.key, reply_slot }, what, written);
             }
         }
     }
@@ -694,7 +707,7 @@ impl Session {
             resp: self.output.ready().resp,
             user: if self.client.is_limited { self.client.user.id } else { UserId::NODE },
             silent: self.client.no_touch,
-            door: self.client.door,
+            port: self.client.door,
             tls: self.client.tls,
             replica: false,
             waits: false,
@@ -727,6 +740,12 @@ impl Session {
     ) -> bool {
         let args = seen.args;
         let mut request = self.data_request(command, args);
+        if self.joins_group(command, args, router) {
+            let position = self.position(&request, &[], router);
+            let reply_slot = self.leave_ordered_reply_slot(position, discard, command, seen.len);
+            self.add_to_group(reply_slot, request);
+            return false;
+        }
         let keys = seen.key.map_or_else(|| router.keys(command, args), |key| smallvec![key]);
         if self.client.tracking.is_some() {
             self.note_reads(&[request], router);
@@ -753,10 +772,10 @@ impl Session {
                 Executed::Waits => {}
             }
         }
-        let hole = self.leave_ordered_hole(position, discard, command, seen.len);
+        let reply_slot = self.leave_ordered_reply_slot(position, discard, command, seen.len);
         if let Some(interest) = interest {
             request.trace = interest.level;
-            self.await_trace(hole, interest);
+            self.await_trace(reply_slot, interest);
         }
         // A command that finds further keys may go to any shard, and one for all shards goes to each. No later command
         // may overtake these.
@@ -766,12 +785,12 @@ impl Session {
             _ => false,
         };
         if request.waits || finds_keys {
-            self.blocked_on = Some(hole);
+            self.blocked_on = Some(reply_slot);
         }
         if is_deferred {
-            self.defer(hole, position, &request, &keys, router);
+            self.defer(reply_slot, position, &request, &keys, router);
         } else {
-            router.submit(Asker::Client { conn: self.key, hole }, request, &keys, place);
+            router.handle_request(ReplyTo::Client { conn: self.key, reply_slot }, request, &keys, place);
         }
         self.output.set_gathered(router.gathered(self.key));
         matches!(place, Place::Peer(_)) || is_walk(command)
@@ -780,7 +799,7 @@ impl Session {
     /// Remembers what a client that caches reads.
     pub(super) fn note_reads(&self, requests: &[Request<'_>], router: &mut Router) {
         let Some(mode) = &self.client.tracking else { return };
-        router.writer = mode.no_loop.then_some(self.client.shared.id);
+        router.replace_writer(mode.no_loop.then_some(self.client.shared.id));
         if mode.remembers(self.client.caching) {
             // The reads of a script arrive with its reply. During an upgrade, its declared keys stand for them.
             let has_traces = router.topology().uses_capacity();
@@ -807,7 +826,7 @@ impl Session {
             return Err(CROSS_SLOT);
         }
         let place = match router.place(request, keys) {
-            Place::Peer(_) | Place::Wait if request.replica && router.has_copies(request, keys) => {
+            Place::Peer(_) | Place::Wait if request.replica && router.has_local_copies(request, keys) => {
                 Place::Here
             }
             place => place,
@@ -835,18 +854,18 @@ impl Session {
         }
         if !command.flags.has(Flags::FAST) {
             // Settings that it may have changed are in force for the next command. Fast commands change none.
-            router.reload();
+            router.reload_settings();
         }
         if self.client.monitors {
-            router.measure();
+            router.restart_stopwatch();
         }
         self.speak();
         self.client.publish_readonly();
         if let Some(later) = later {
             self.awaits_receipt = matches!(later, Later::Confirm { .. });
-            let hole = self.output.leave_hole(discard, command, 0);
-            self.blocked_on = Some(hole);
-            router.for_later.push((Asker::Client { conn: self.key, hole }, later));
+            let reply_slot = self.output.reserve_slot(discard, command, 0);
+            self.blocked_on = Some(reply_slot);
+            router.run_later(ReplyTo::Client { conn: self.key, reply_slot }, later);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A command that has to wait for earlier ones is held back in one of two ways:
 //!
-//! - A *deferred* command has its hole in the output and waits in the [`Backlog`]. The session goes on with later
+//! - A *deferred* command has its reply slot in the output and waits in the [`Backlog`]. The session goes on with later
 //!   commands, and defers those for the same shards too.
 //! - A *postponed* command stays in the input until all earlier ones are answered. This is for commands whose shards are
 //!   not known in advance, and for those that block.
@@ -24,7 +24,7 @@ use super::{
 use crate::{
     clients::{PortKind, buffers::Usage},
     commands::{Command, Reply, Run, Signal, Spread, transactions::request::Call},
-    routing::{Asker, Hole, LogPositions, Request, Router, TraceLevel},
+    router::{LogPositions, ReplySlot, ReplyTo, Request, Router, TraceLevel},
     store::{Key, allocated},
 };
 
@@ -48,7 +48,7 @@ struct Queue {
 
 #[derive(Debug)]
 struct Deferred {
-    hole: Hole,
+    reply_slot: ReplySlot,
     command: &'static Command,
     args: OwnedArgs,
     trace: TraceLevel,
@@ -97,7 +97,7 @@ impl Session {
         args: Args<'_>,
         router: &mut Router,
     ) -> bool {
-        if self.output.holes() == 0 || self.client.door == PortKind::Cluster {
+        if self.output.reply_slots() == 0 || self.client.door == PortKind::Cluster {
             return false;
         }
         let can_be_deferred = match command.run {
@@ -113,7 +113,7 @@ impl Session {
         }
         // Under another slot rule, the same key may be in another shard than the backlog has noted.
         let queue = self.backlog.0.as_ref();
-        queue.is_some_and(|queue| queue.slot_rule_changes != router.node.store.slot_rule_changes())
+        queue.is_some_and(|queue| queue.slot_rule_changes != router.node().store.slot_rule_changes())
     }
 
     /// Whether a script may use any key, so that it must not overlap with other commands of its connection.
@@ -124,7 +124,7 @@ impl Session {
     /// Whether an unanswered request may be of a kind that a command, which is no script, waits for.
     #[inline]
     pub(super) fn may_have_to_wait(&self, command: &Command, router: &Router) -> bool {
-        let (unanswered, is_strict) = (self.output.unanswered_kinds(), router.settings.strict_write_order);
+        let (unanswered, is_strict) = (self.output.unanswered_kinds(), router.settings().strict_write_order);
         unanswered != Kinds::NONE
             && (command.signal != Signal::No || is_strict)
             && Kind::of(command).is_some_and(|kind| kind.awaits(is_strict).intersects(unanswered))
@@ -136,20 +136,20 @@ impl Session {
         let Some(mut kind) = Kind::of(command).filter(|_| self.client.door == PortKind::Client) else {
             return Position::default();
         };
-        let mut shards = keys.iter().map(|key| router.node.store.shard_of(key.slot));
+        let mut shards = keys.iter().map(|key| router.node().store.shard_of(key.slot));
         let shard = shards.next().filter(|first| shards.all(|shard| shard == *first));
         // As a plain write, the EXPIRE of each ZADD and EXPIRE would hold the next pair back for a round trip.
         if command.signal == Signal::Upkeep
-            && let Some((_, Some(last))) = self.output.last_hole()
+            && let Some((_, Some(last))) = self.output.last_reply_slot()
             && last.shard == shard
         {
             kind = last.kind;
         }
-        let is_strict = router.settings.strict_write_order
+        let is_strict = router.settings().strict_write_order
             || kind == Kind::Script
                 && command.signal == Signal::No
-                && self.output.holes() > 0
-                && router.node.pubsub.has_audience()
+                && self.output.reply_slots() > 0
+                && router.node().pubsub.has_audience()
                 && router.may_publish(&Call { command, args, db });
         Position { footprint: Some(Footprint { kind, shard }), awaits: kind.awaits(is_strict) }
     }
@@ -159,31 +159,31 @@ impl Session {
     pub(super) fn must_defer(&self, position: Position, keys: &[Key<'_>], router: &Router) -> bool {
         position.awaits.intersects(self.output.unanswered_kinds())
             || self.backlog.0.as_ref().is_some_and(|queue| {
-                keys.iter().any(|key| queue.shards.contains(&router.node.store.shard_of(key.slot)))
+                keys.iter().any(|key| queue.shards.contains(&router.node().store.shard_of(key.slot)))
             })
     }
 
-    /// Leaves a hole that later requests can wait for.
-    pub(super) fn leave_ordered_hole(
+    /// Leaves a reply slot that later requests can wait for.
+    pub(super) fn leave_ordered_reply_slot(
         &mut self,
         position: Position,
         discard: bool,
         command: &'static Command,
         bytes: usize,
-    ) -> Hole {
-        self.output.leave_hole_with(position.footprint, discard, command, bytes)
+    ) -> ReplySlot {
+        self.output.reserve_slot_with(position.footprint, discard, command, bytes)
     }
 
     /// Adds a request to the backlog.
     pub(super) fn defer(
         &mut self,
-        hole: Hole,
+        reply_slot: ReplySlot,
         position: Position,
         request: &Request<'_>,
         keys: &[Key<'_>],
         router: &Router,
     ) {
-        let store = &router.node.store;
+        let store = &router.node().store;
         let queue = self.backlog.0.get_or_insert_with(|| {
             Box::new(Queue { slot_rule_changes: store.slot_rule_changes(), ..Queue::default() })
         });
@@ -194,7 +194,7 @@ impl Session {
         queue.shards.extend(&shards);
         queue.bytes += allocated(args.capacity());
         queue.is_due = true;
-        queue.commands.push_back(Deferred { hole, command, args, trace, shards, position });
+        queue.commands.push_back(Deferred { reply_slot, command, args, trace, shards, position });
     }
 
     /// Defers PUBLISH if it has to wait. Returns whether it has.
@@ -212,22 +212,22 @@ impl Session {
         }
         let request = self.request(command, args);
         let position = self.position(&request, &[], router);
-        let hole = self.leave_ordered_hole(position, discard, command, bytes);
-        self.defer(hole, position, &request, &[], router);
+        let reply_slot = self.leave_ordered_reply_slot(position, discard, command, bytes);
+        self.defer(reply_slot, position, &request, &[], router);
         true
     }
 
     /// Whether the connection has accepted commands that it has not started yet.
     pub fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
-            && self.output.holes() > 0
+            && self.output.reply_slots() > 0
             && !ringfort_cluster::host::mistake("drop_backlog")
     }
 
     /// Starts the deferred commands that have nothing left to wait for.
     pub(super) fn release_backlog(&mut self, router: &mut Router) {
         let Some(mut queue) = self.backlog.0.take_if(|queue| queue.is_due) else { return };
-        if self.output.holes() == 0 {
+        if self.output.reply_slots() == 0 {
             // The output was withdrawn, and the connection is being closed.
             return;
         }
@@ -239,7 +239,11 @@ impl Session {
         commands.retain(|deferred| {
             let Position { footprint, awaits } = deferred.position;
             let waits = deferred.shards.iter().any(|shard| shards.contains(shard))
-                || oldest.has_before(deferred.hole, awaits, footprint.and_then(|footprint| footprint.shard));
+                || oldest.has_before(
+                    deferred.reply_slot,
+                    awaits,
+                    footprint.and_then(|footprint| footprint.shard),
+                );
             if waits {
                 shards.extend(&deferred.shards);
             } else {
@@ -255,20 +259,20 @@ impl Session {
     /// Starts a deferred command. The connection is as it was, because commands that change it wait for the backlog.
     fn start(&mut self, deferred: &Deferred, router: &mut Router) {
         let (command, args) = (deferred.command, deferred.args.as_args());
-        let asker = Asker::Client { conn: self.key, hole: deferred.hole };
+        let reply_to = ReplyTo::Client { conn: self.key, reply_slot: deferred.reply_slot };
         if let Run::Session(handler) = command.run {
             let mut out = Reply::new(self.output.ready().resp);
             let later = router.run_session(command, handler, args, &mut self.client, &mut out);
             debug_assert!(later.is_none(), "PUBLISH replies at once");
-            return router.complete(asker, out.into_bytes(), LogPositions::new());
+            return router.complete(reply_to, out.into_bytes(), LogPositions::new());
         }
         let request = Request { trace: deferred.trace, ..self.data_request(command, args) };
         let keys = router.keys(command, args);
         let no_loop = self.client.tracking.as_ref().is_some_and(|mode| mode.no_loop);
-        router.writer = no_loop.then_some(self.client.shared.id);
+        router.replace_writer(no_loop.then_some(self.client.shared.id));
         match self.place(&request, &keys, &keys, router) {
-            Ok(place) => router.submit(asker, request, &keys, place),
-            Err(error) => router.fail(asker, &error),
+            Ok(place) => router.handle_request(reply_to, request, &keys, place),
+            Err(error) => router.fail(reply_to, &error),
         }
     }
 }

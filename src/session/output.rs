@@ -1,7 +1,7 @@
-//! What a connection is to be sent: bytes, and holes for replies that are not there yet.
+//! What a connection is to be sent: bytes, and reply slots for replies that are not there yet.
 //!
-//! Replies leave in the order of their requests. One that comes from elsewhere, or later, leaves a hole; what follows
-//! it is kept until the hole is filled. The output also knows which requests came together, as a batch.
+//! Replies leave in the order of their requests. One that comes from elsewhere, or later, leaves a reply slot; what follows
+//! it is kept until the reply slot is filled. The output also knows which requests came together, as a batch.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use crate::{
         Command, Reply,
         reply::{Mark, SHARE_FROM},
     },
-    routing::Hole,
+    router::ReplySlot,
     store::allocated,
 };
 
@@ -97,27 +97,27 @@ impl Spare {
 pub struct Output {
     /// What can be sent.
     ready: Reply,
-    /// What cannot be sent yet, since its first part is a hole.
+    /// What cannot be sent yet, since its first part is a reply slot.
     waiting: VecDeque<Part>,
     /// The number of the first part in `waiting`.
     first: u64,
-    /// The requests that the holes stand for.
+    /// The requests that the reply slots stand for.
     window: Window,
     /// The size of the replies in `waiting`, without the last part, which may still grow.
     kept: Size,
-    /// Bytes of the partial replies that the router holds for the holes.
+    /// Bytes of the partial replies that the router holds for the reply slots.
     gathered: usize,
     /// The number of the batch whose requests are being run.
     batch: u32,
     /// The batch of the first reply in `ready`, if that is known.
     ready_batch: Option<u32>,
-    /// Includes the kinds of all holes, and possibly those of holes that were filled.
+    /// Includes the kinds of all reply slots, and possibly those of reply slots that were filled.
     unanswered_kinds: Kinds,
 }
 
 #[derive(Debug)]
 enum Part {
-    Hole {
+    ReplySlot {
         discard: bool,
         command: &'static Command,
         batch: u32,
@@ -179,7 +179,7 @@ impl Output {
 
     /// Whether all that can be sent is the beginning of a batch, of which other replies are still to come.
     pub fn is_part_of_batch(&self) -> bool {
-        let Some(Part::Hole { batch, .. }) = self.waiting.front() else { return false };
+        let Some(Part::ReplySlot { batch, .. }) = self.waiting.front() else { return false };
         let is_short = self.ready.shared.is_empty() && self.ready.bytes.len() <= WHOLE_BATCH_LIMIT;
         is_short && !self.ready.is_empty() && self.ready_batch == Some(*batch)
     }
@@ -198,12 +198,12 @@ impl Output {
         }
     }
 
-    /// Bytes that were written to [`Output::tail`] since `mark` was taken of it; none if a hole was left since.
+    /// Bytes that were written to [`Output::tail`] since `mark` was taken of it; none if a reply slot was left since.
     pub fn written_since(&self, mark: Mark) -> usize {
         match self.waiting.back() {
             None => self.ready.len_since(mark),
             Some(Part::Reply(reply)) => reply.len_since(mark),
-            Some(Part::Hole { .. }) => 0,
+            Some(Part::ReplySlot { .. }) => 0,
         }
     }
 
@@ -212,7 +212,7 @@ impl Output {
         match self.waiting.back() {
             None => self.ready.since(mark),
             Some(Part::Reply(reply)) => reply.since(mark),
-            Some(Part::Hole { .. }) => &[],
+            Some(Part::ReplySlot { .. }) => &[],
         }
     }
 
@@ -226,20 +226,20 @@ impl Output {
         self.ready.shared.extend(post.shared.iter().map(|(at, text)| (start + at, text.clone())));
     }
 
-    /// Leaves a hole for the reply to a command; with `discard`, nothing will be sent in its place. `request` is the
+    /// Leaves a reply slot for the reply to a command; with `discard`, nothing will be sent in its place. `request` is the
     /// size of the request that the router holds meanwhile, in bytes.
-    pub fn leave_hole(&mut self, discard: bool, command: &'static Command, request: usize) -> Hole {
-        self.leave_hole_with(None, discard, command, request)
+    pub fn reserve_slot(&mut self, discard: bool, command: &'static Command, request: usize) -> ReplySlot {
+        self.reserve_slot_with(None, discard, command, request)
     }
 
-    /// [`Self::leave_hole`] for a request that later ones may have to wait for.
-    pub(super) fn leave_hole_with(
+    /// [`Self::reserve_slot`] for a request that later ones may have to wait for.
+    pub(super) fn reserve_slot_with(
         &mut self,
         footprint: Option<Footprint>,
         discard: bool,
         command: &'static Command,
         request: usize,
-    ) -> Hole {
+    ) -> ReplySlot {
         if let Some(footprint) = footprint {
             self.unanswered_kinds = self.unanswered_kinds.with(footprint.kind);
         }
@@ -249,18 +249,18 @@ impl Output {
         if self.waiting.len() == PARTS_KEPT {
             self.waiting.reserve(PARTS_OF_BATCH - PARTS_KEPT);
         }
-        self.waiting.push_back(Part::Hole { discard, command, batch: self.batch, request, footprint });
+        self.waiting.push_back(Part::ReplySlot { discard, command, batch: self.batch, request, footprint });
         self.window.start(request);
-        Hole(self.first + self.waiting.len() as u64 - 1)
+        ReplySlot(self.first + self.waiting.len() as u64 - 1)
     }
 
-    /// Fills a hole, if it is there still. The replies that it held back can be sent then. Returns the command that it
+    /// Fills a reply slot, if it is there still. The replies that it held back can be sent then. Returns the command that it
     /// was for.
-    pub fn fill(&mut self, hole: Hole, reply: Vec<u8>) -> Option<&'static Command> {
-        let index = hole.0.checked_sub(self.first)?;
+    pub fn fill(&mut self, reply_slot: ReplySlot, reply: Vec<u8>) -> Option<&'static Command> {
+        let index = reply_slot.0.checked_sub(self.first)?;
         let parts = self.waiting.len();
         let part = self.waiting.get_mut(index as usize)?;
-        let Part::Hole { discard, command, batch, request, .. } = *part else { return None };
+        let Part::ReplySlot { discard, command, batch, request, .. } = *part else { return None };
         self.window.finish(request, reply.len());
         let mut reply = if discard { Vec::new() } else { reply };
         if reply.len() >= SHARE_FROM {
@@ -306,7 +306,7 @@ impl Output {
         }
     }
 
-    /// The size of the replies that wait behind a hole.
+    /// The size of the replies that wait behind a reply slot.
     fn kept(&self) -> Size {
         let mut kept = self.kept;
         if let Some(Part::Reply(last)) = self.waiting.back() {
@@ -315,12 +315,12 @@ impl Output {
         kept
     }
 
-    /// Sets the bytes of the partial replies that the router holds for the holes.
+    /// Sets the bytes of the partial replies that the router holds for the reply slots.
     pub fn set_gathered(&mut self, bytes: usize) {
         self.gathered = bytes;
     }
 
-    /// Whether another request may start before a hole is filled.
+    /// Whether another request may start before a reply slot is filled.
     #[inline]
     pub fn has_room(&self) -> bool {
         self.waiting.is_empty()
@@ -360,29 +360,29 @@ impl Output {
         usage.routed += self.window.bytes() + self.gathered;
     }
 
-    /// Number of holes that are not filled.
-    pub fn holes(&self) -> usize {
+    /// Number of reply slots that are not filled.
+    pub fn reply_slots(&self) -> usize {
         self.window.count()
     }
 
-    /// The holes that have a footprint, oldest first.
-    pub(super) fn footprints(&self) -> impl Iterator<Item = (Hole, Footprint)> {
+    /// The reply slots that have a footprint, oldest first.
+    pub(super) fn footprints(&self) -> impl Iterator<Item = (ReplySlot, Footprint)> {
         self.waiting.iter().zip(self.first..).filter_map(|(part, number)| match part {
-            Part::Hole { footprint, .. } => Some((Hole(number), (*footprint)?)),
+            Part::ReplySlot { footprint, .. } => Some((ReplySlot(number), (*footprint)?)),
             Part::Reply(_) => None,
         })
     }
 
-    /// The hole that was left last, unless it is filled.
-    pub(super) fn last_hole(&self) -> Option<(Hole, Option<Footprint>)> {
+    /// The reply slot that was left last, unless it is filled.
+    pub(super) fn last_reply_slot(&self) -> Option<(ReplySlot, Option<Footprint>)> {
         // One part takes all replies that follow it.
         self.waiting.iter().enumerate().rev().take(2).find_map(|(index, part)| match part {
-            Part::Hole { footprint, .. } => Some((Hole(self.first + index as u64), *footprint)),
+            Part::ReplySlot { footprint, .. } => Some((ReplySlot(self.first + index as u64), *footprint)),
             Part::Reply(_) => None,
         })
     }
 
-    /// A superset of the kinds of the [footprints](Self::footprints). It is empty if there is no hole.
+    /// A superset of the kinds of the [footprints](Self::footprints). It is empty if there is no reply slot.
     #[inline]
     pub(super) fn unanswered_kinds(&self) -> Kinds {
         self.unanswered_kinds
@@ -412,7 +412,7 @@ impl Output {
         }
     }
 
-    /// Drops all that was not sent, and all holes: the node has lost the right to confirm it.
+    /// Drops all that was not sent, and all reply slots: the node has lost the right to confirm it.
     pub fn withdraw(&mut self) {
         self.ready = Reply::new(self.ready.resp);
         self.first += self.waiting.len() as u64;
@@ -435,39 +435,39 @@ mod tests {
         String::from_utf8(output.take_ready().into_bytes()).unwrap()
     }
 
-    fn leave_hole(output: &mut Output) -> Hole {
-        output.leave_hole(false, find(b"get").unwrap(), 0)
+    fn reserve_slot(output: &mut Output) -> ReplySlot {
+        output.reserve_slot(false, find(b"get").unwrap(), 0)
     }
 
     #[test]
-    fn replies_leave_in_order_whatever_the_order_in_which_holes_are_filled() {
+    fn replies_leave_in_order_whatever_the_order_in_which_reply_slots_are_filled() {
         let mut output = Output::default();
         output.tail().simple("a");
-        let first = leave_hole(&mut output);
+        let first = reserve_slot(&mut output);
         output.tail().simple("c");
-        let second = leave_hole(&mut output);
+        let second = reserve_slot(&mut output);
         output.tail().simple("e");
         assert_eq!(sent(&mut output), "+a\r\n");
         output.fill(second, b"+d\r\n".to_vec());
-        assert_eq!((sent(&mut output), output.holes()), (String::new(), 1));
+        assert_eq!((sent(&mut output), output.reply_slots()), (String::new(), 1));
         output.fill(first, b"+b\r\n".to_vec());
         assert_eq!(sent(&mut output), "+b\r\n+c\r\n+d\r\n+e\r\n");
         output.tail().simple("f");
-        assert_eq!((sent(&mut output), output.holes()), ("+f\r\n".into(), 0));
+        assert_eq!((sent(&mut output), output.reply_slots()), ("+f\r\n".into(), 0));
     }
 
     #[test]
-    fn a_batch_is_in_parts_until_its_last_hole_is_filled() {
+    fn a_batch_is_in_parts_until_its_last_reply_slot_is_filled() {
         let mut output = Output::default();
         output.begin_batch();
         output.tail().simple("a");
         assert!(!output.is_part_of_batch(), "it is whole");
-        let first = leave_hole(&mut output);
+        let first = reserve_slot(&mut output);
         assert!(output.is_part_of_batch());
         // With an earlier batch that is whole, the beginning of the next one leaves, too.
         output.begin_batch();
         output.tail().simple("c");
-        let second = leave_hole(&mut output);
+        let second = reserve_slot(&mut output);
         output.fill(first, b"+b\r\n".to_vec());
         assert!(!output.is_part_of_batch());
         assert_eq!(sent(&mut output), "+a\r\n+b\r\n+c\r\n");
@@ -476,43 +476,43 @@ mod tests {
         assert_eq!(sent(&mut output), "+d\r\n");
         // Nothing waits that is no reply, or is long.
         output.begin_batch();
-        leave_hole(&mut output);
+        reserve_slot(&mut output);
         output.interject(&Post { bytes: b"+line\r\n".to_vec(), shared: Vec::new() });
         assert!(!output.is_part_of_batch());
         output.withdraw();
         output.begin_batch();
         output.tail().simple(&"a".repeat(WHOLE_BATCH_LIMIT));
-        leave_hole(&mut output);
+        reserve_slot(&mut output);
         assert!(!output.is_part_of_batch());
     }
 
     #[test]
-    fn what_is_kept_is_counted_once_and_given_up_with_its_hole() {
+    fn what_is_kept_is_counted_once_and_given_up_with_its_reply_slot() {
         let mut output = Output::default();
         for _ in 0..3 {
-            let [first, second] = [(); 2].map(|()| leave_hole(&mut output));
+            let [first, second] = [(); 2].map(|()| reserve_slot(&mut output));
             output.fill(second, b"+second\r\n".to_vec());
             output.tail().simple("more");
-            let third = leave_hole(&mut output);
+            let third = reserve_slot(&mut output);
             assert_eq!(output.kept().total(), "+second\r\n+more\r\n".len());
             output.fill(third, b"+third\r\n".to_vec());
             output.fill(first, b"+first\r\n".to_vec());
-            assert_eq!((output.holes(), output.kept().total()), (0, 0));
+            assert_eq!((output.reply_slots(), output.kept().total()), (0, 0));
             assert_eq!(sent(&mut output), "+first\r\n+second\r\n+more\r\n+third\r\n");
         }
     }
 
     #[test]
-    fn large_replies_behind_a_hole_are_measured_and_stop_further_requests() {
+    fn large_replies_behind_a_reply_slot_are_measured_and_stop_further_requests() {
         let (mut output, value) = (Output::default(), Bytes::from(vec![0; IN_FLIGHT_LIMIT]));
-        let hole = output.leave_hole(false, find(b"get").unwrap(), 30);
+        let reply_slot = output.reserve_slot(false, find(b"get").unwrap(), 30);
         assert!(output.has_room());
         output.tail().bulk_shared(&value);
         let mut usage = Usage::default();
         output.measure(&mut usage);
         assert_eq!((usage.shared, usage.requests), (value.len(), 30));
         assert!(usage.output > value.len() && usage.allocated < 1_000 && !output.has_room());
-        output.fill(hole, b"+a\r\n".to_vec());
+        output.fill(reply_slot, b"+a\r\n".to_vec());
         assert!(output.has_room() && output.is_full());
         output.take_ready();
         assert!(output.is_small() && !output.is_full());
@@ -570,10 +570,12 @@ mod tests {
     }
 
     #[test]
-    fn filled_holes_leave_little_memory_behind() {
+    fn filled_reply_slots_leave_little_memory_behind() {
         let mut output = Output::default();
-        let holes = [(); 100].map(|()| leave_hole(&mut output));
-        holes.into_iter().for_each(|hole| assert!(output.fill(hole, b"+a\r\n".to_vec()).is_some()));
+        let reply_slots = [(); 100].map(|()| reserve_slot(&mut output));
+        reply_slots
+            .into_iter()
+            .for_each(|reply_slot| assert!(output.fill(reply_slot, b"+a\r\n".to_vec()).is_some()));
         assert!(output.waiting.capacity() <= PARTS_KEPT);
     }
 
@@ -581,22 +583,22 @@ mod tests {
     fn what_is_no_reply_does_not_wait_for_any() {
         let mut output = Output::default();
         output.tail().simple("a");
-        let hole = leave_hole(&mut output);
+        let reply_slot = reserve_slot(&mut output);
         output.tail().simple("c");
         output.interject(&Post { bytes: b"+line\r\n".to_vec(), shared: Vec::new() });
         assert_eq!(sent(&mut output), "+a\r\n+line\r\n");
-        output.fill(hole, b"+b\r\n".to_vec());
+        output.fill(reply_slot, b"+b\r\n".to_vec());
         output.interject(&Post { bytes: b"+line\r\n".to_vec(), shared: Vec::new() });
         assert_eq!(sent(&mut output), "+b\r\n+c\r\n+line\r\n");
     }
 
     #[test]
-    fn a_discarded_hole_sends_nothing_and_is_filled_once() {
+    fn a_discarded_reply_slot_sends_nothing_and_is_filled_once() {
         let mut output = Output::default();
-        let hole = output.leave_hole(true, find(b"set").unwrap(), 0);
+        let reply_slot = output.reserve_slot(true, find(b"set").unwrap(), 0);
         output.tail().simple("b");
-        assert_eq!(output.fill(hole, b"+a\r\n".to_vec()).map(|command| command.name), Some("set"));
-        assert!(output.fill(hole, b"+again\r\n".to_vec()).is_none());
+        assert_eq!(output.fill(reply_slot, b"+a\r\n".to_vec()).map(|command| command.name), Some("set"));
+        assert!(output.fill(reply_slot, b"+again\r\n".to_vec()).is_none());
         assert_eq!(sent(&mut output), "+b\r\n");
     }
 }

@@ -3,7 +3,7 @@
 use super::Session;
 use crate::{
     commands::{Flags, Run, monitor, transactions::request::Call},
-    routing::{Router, Trace, TraceLevel},
+    router::{Router, Trace, TraceLevel},
 };
 
 /// What the session wants to know about the scripts of one request.
@@ -18,11 +18,11 @@ impl Session {
     /// Decides which trace a request with scripts asks for. Nodes of the previous release make none.
     pub(super) fn interest(&self, router: &Router) -> Interest {
         let tracks = self.client.tracking.as_ref().is_some_and(|mode| mode.remembers(self.client.caching));
-        if !(tracks || router.watched) || !router.topology().uses_capacity() {
+        if !(tracks || router.is_monitored()) || !router.topology().uses_capacity() {
             return Interest::default();
         }
-        let level = if router.watched { TraceLevel::All } else { TraceLevel::Reads };
-        Interest { level, changes: tracks.then(|| router.node.pubsub.changes()) }
+        let level = if router.is_monitored() { TraceLevel::All } else { TraceLevel::Reads };
+        Interest { level, changes: tracks.then(|| router.node().pubsub.changes()) }
     }
 
     /// Tracks the keys that scripts have read, and invalidates those that have changed in the meantime.
@@ -33,18 +33,18 @@ impl Session {
             reads.flat_map(|call| call.command.names(call.args))
         };
         let (client, when) =
-            (self.client.shared.id, (router.settings.output_limits.messages(), router.now.boot));
+            (self.client.shared.id, (router.settings().output_limits.messages(), router.now().boot));
         if trace.is_cut {
-            return router.node.pubsub.invalidate_all(client, when);
+            return router.node().pubsub.invalidate_all(client, when);
         }
         router.note_reads(client, keys());
-        router.node.pubsub.invalidate_stale(client, keys(), since, when);
+        router.node().pubsub.invalidate_stale(client, keys(), since, when);
     }
 
     /// Shows the monitoring clients the commands of a script.
     pub(super) fn show_script(&self, trace: &Trace, interest: Interest, router: &Router) {
         if interest.level == TraceLevel::All {
-            trace.scripts().flatten().for_each(|call| monitor::show_in_script(&router.node, &call));
+            trace.scripts().flatten().for_each(|call| monitor::show_in_script(router.node(), &call));
             self.show_cut(trace, router);
         }
     }
@@ -56,7 +56,7 @@ impl Session {
         trace: &Trace,
         router: &Router,
     ) {
-        if !router.watched {
+        if !router.is_monitored() {
             return;
         }
         let mut scripts = trace.scripts();
@@ -69,7 +69,7 @@ impl Session {
                     .next()
                     .into_iter()
                     .flatten()
-                    .for_each(|call| monitor::show_in_script(&router.node, &call));
+                    .for_each(|call| monitor::show_in_script(router.node(), &call));
             }
         }
         self.show_cut(trace, router);
@@ -77,7 +77,7 @@ impl Session {
 
     fn show_cut(&self, trace: &Trace, router: &Router) {
         if trace.is_cut {
-            monitor::show_omission(&router.node, self.client.db);
+            monitor::show_omission(router.node(), self.client.db);
         }
     }
 }

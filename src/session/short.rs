@@ -8,7 +8,7 @@ use super::Session;
 use crate::{
     clients::Replies,
     commands::{Command, access},
-    routing::{Router, Seen},
+    router::{Router, Seen},
 };
 
 impl Session {
@@ -16,7 +16,11 @@ impl Session {
     pub(super) fn may_be_short(&self, router: &Router) -> bool {
         let client = &self.client;
         let is_plain = client.authenticated && client.replies == Replies::On && client.mailbox.is_none();
-        is_plain && !self.is_queueing() && self.backlog.is_empty() && router.is_undisturbed()
+        is_plain
+            && !self.is_queueing()
+            && self.backlog.is_empty()
+            && self.group.is_none()
+            && router.allows_short_path()
     }
 
     /// Whether the client's user may run a command of one key. Others are checked on the general path.

@@ -4,7 +4,7 @@
 //! slow command, but not thousands of quick ones. So a long pipeline also reads the exact clock now and then. A short one
 //! never does.
 
-use crate::routing::Router;
+use crate::router::Router;
 
 /// The length of a slice, in nanoseconds. Each slice costs a poll of the sockets and a send.
 const TURN_LIMIT: u64 = 250_000;
@@ -24,7 +24,7 @@ pub(super) struct TimeSlice {
 
 impl TimeSlice {
     pub(super) fn begin(router: &Router) -> Self {
-        Self { began: router.stopwatch.reached(), first_reading: None, commands_left: BETWEEN_READINGS }
+        Self { began: router.stopwatch().reached(), first_reading: None, commands_left: BETWEEN_READINGS }
     }
 
     /// Whether the time is used up. Call it once before each command.
@@ -32,12 +32,12 @@ impl TimeSlice {
     pub(super) fn is_over(&mut self, router: &Router) -> bool {
         if self.commands_left == 0 {
             self.commands_left = BETWEEN_READINGS;
-            let now = router.node.clock.boot();
+            let now = router.node().clock.boot();
             if now.saturating_sub(*self.first_reading.get_or_insert(now)) > TURN_LIMIT {
                 return true;
             }
         }
         self.commands_left -= 1;
-        router.stopwatch.reached().saturating_sub(self.began) > TURN_LIMIT
+        router.stopwatch().reached().saturating_sub(self.began) > TURN_LIMIT
     }
 }

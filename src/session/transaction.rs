@@ -26,7 +26,7 @@ use crate::{
             request::{Call, Condition, Holds, Mark, request},
         },
     },
-    routing::{Asker, Executed, Hole, Place, Router, Seen, Trace},
+    router::{Executed, Place, ReplySlot, ReplyTo, Router, Seen, Trace},
 };
 
 /// Bytes that the watched keys of one connection may take.
@@ -210,7 +210,7 @@ impl Session {
             Step::Watch => return self.watch(command, args, discard, router),
             Step::Exec if is_open => {
                 let is_elsewhere = self.exec(command, discard, router);
-                if router.watched && self.blocked_on.is_some() {
+                if router.is_monitored() && self.blocked_on.is_some() {
                     self.transactions.0.get_or_insert_default().unshown = Some((command, args.into()));
                 }
                 return is_elsewhere;
@@ -278,7 +278,7 @@ impl Session {
         let mut apart = Reply::new(view.resp);
         let out = if is_all { self.output.tail() } else { &mut apart };
         let mark = out.mark();
-        if let Some(written) = router.exec_here(self.key, &view, &conditions, calls(), out) {
+        if let Some(written) = router.execute_transaction(self.key, &view, &conditions, calls(), out) {
             self.writes.note(&written);
             if !is_all {
                 self.answer(command, Awaited::Replies(queue, interest), apart.into_bytes(), discard, router);
@@ -331,10 +331,10 @@ impl Session {
                 Executed::NotServing | Executed::Waits => place = Place::Wait,
             }
         }
-        let hole = self.output.leave_hole(discard, command, args.capacity());
-        self.blocked_on = Some(hole);
+        let reply_slot = self.output.reserve_slot(discard, command, args.capacity());
+        self.blocked_on = Some(reply_slot);
         self.transactions.0.get_or_insert_default().awaited = Some(awaited);
-        router.submit(Asker::Client { conn: self.key, hole }, request, &keys, place);
+        router.handle_request(ReplyTo::Client { conn: self.key, reply_slot }, request, &keys, place);
         matches!(place, Place::Peer(_))
     }
 
@@ -351,21 +351,21 @@ impl Session {
         match self.whole(awaited, reply, &trace, router) {
             Progress::Done(reply) => self.output.tail().extend(reply),
             Progress::Suspended(assembly, later) => {
-                let hole = self.output.leave_hole(discard, command, 0);
-                self.blocked_on = Some(hole);
-                self.suspend(hole, assembly, later, router);
+                let reply_slot = self.output.reserve_slot(discard, command, 0);
+                self.blocked_on = Some(reply_slot);
+                self.suspend(reply_slot, assembly, later, router);
             }
         }
     }
 
-    fn suspend(&mut self, hole: Hole, assembly: Box<Assembly>, later: Later, router: &mut Router) {
+    fn suspend(&mut self, reply_slot: ReplySlot, assembly: Box<Assembly>, later: Later, router: &mut Router) {
         self.transactions.0.get_or_insert_default().awaited = Some(Awaited::Queued(assembly));
-        router.for_later.push((Asker::Client { conn: self.key, hole }, later));
+        router.run_later(ReplyTo::Client { conn: self.key, reply_slot }, later);
     }
 
     /// Makes the connection wait for the reply of a script that has a trace.
-    pub(super) fn await_trace(&mut self, hole: Hole, interest: Interest) {
-        self.blocked_on = Some(hole);
+    pub(super) fn await_trace(&mut self, reply_slot: ReplySlot, interest: Interest) {
+        self.blocked_on = Some(reply_slot);
         self.transactions.0.get_or_insert_default().awaited = Some(Awaited::Script(interest));
     }
 
@@ -374,16 +374,16 @@ impl Session {
         self.transactions.0.as_ref().is_some_and(|state| state.unshown.is_some())
     }
 
-    /// Makes the client's reply from a reply that has arrived for `hole`. `None` if another one must arrive first.
+    /// Makes the client's reply from a reply that has arrived for `reply slot`. `None` if another one must arrive first.
     pub(super) fn whole_reply(
         &mut self,
-        hole: Hole,
+        reply_slot: ReplySlot,
         mut reply: Vec<u8>,
         router: &mut Router,
     ) -> Option<Vec<u8>> {
         let trace = Trace::detach(&mut reply);
         let state = self.transactions.0.as_mut();
-        let awaited = state.and_then(|state| state.awaited.take_if(|_| self.blocked_on == Some(hole)));
+        let awaited = state.and_then(|state| state.awaited.take_if(|_| self.blocked_on == Some(reply_slot)));
         let Some(awaited) = awaited else { return Some(reply) };
         match self.whole(awaited, reply, &trace, router) {
             Progress::Done(reply) => {
@@ -394,7 +394,7 @@ impl Session {
                 Some(reply)
             }
             Progress::Suspended(assembly, later) => {
-                self.suspend(hole, assembly, later, router);
+                self.suspend(reply_slot, assembly, later, router);
                 None
             }
         }

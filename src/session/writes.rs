@@ -4,7 +4,7 @@ use ringfort_cluster::{Epoch, Offset, ShardId, Topology};
 
 use crate::{
     commands::wait::{WritePosition, is_lost},
-    routing::{LogPositions, Router, WatermarkSet},
+    router::{LogPositions, Router, WatermarkSet},
 };
 
 /// Epochs of one shard of which a connection remembers how far it wrote, until it asks by WAIT.
@@ -118,7 +118,7 @@ impl Writes {
     pub fn sweep(&mut self, router: &mut Router) {
         self.age = (self.age + 1) % PERIOD;
         if self.age == 0 {
-            self.refresh(&router.node.topology.load());
+            self.refresh(&router.node().topology.load());
         }
         // Each sweep leaves `recent` without memory, so writes need no flag of their own.
         let has_written = self.recent.capacity() > 0;

@@ -10,15 +10,16 @@
 use std::{
     collections::{BTreeMap, HashMap},
     mem,
+    time::Duration,
 };
 
-use ringfort_cluster::Offset;
+use ringfort_cluster::{Offset, lease::BootTime};
 use rustc_hash::FxBuildHasher;
 
 use super::{Key, Shard, Undo, copy::Sent, transactions::TransactionId};
 
-/// How long a claim lasts, in nanoseconds. A request that waits is retried much more often.
-const CLAIM_NS: u64 = 100_000_000;
+/// How long a claim lasts. A request that waits is retried much more often.
+const CLAIM: Duration = Duration::from_millis(100);
 
 /// The locks of one shard.
 #[derive(Debug, Default)]
@@ -30,6 +31,8 @@ pub struct Locks {
     undos: BTreeMap<TransactionId, Undo>,
     /// The oldest transaction that waits for the keys with each hash.
     claims: HashMap<u32, Claim, FxBuildHasher>,
+    /// Until when a command such as FLUSHALL waits for all keys to be free.
+    all_claimed_until: Option<BootTime>,
 }
 
 /// A waiting transaction's claim to a key. Younger transactions treat it like a lock, so the key goes to the oldest one.
@@ -37,16 +40,16 @@ pub struct Locks {
 struct Claim {
     /// The age and the id of the transaction.
     by: (u64, TransactionId),
-    /// When the claim expires unless the transaction asks again, by the boot clock.
-    expires_at: u64,
+    /// When the claim expires unless the transaction asks again.
+    expires_at: BootTime,
 }
 
 /// The keys that one transaction has locked in a shard.
 #[derive(Debug)]
 struct Lock {
     age: u64,
-    /// When the lock expires unless it is renewed, by the boot clock.
-    expires_at: u64,
+    /// When the lock expires unless it is renewed.
+    expires_at: BootTime,
     /// The name and the hash of each key.
     keys: Vec<(Box<[u8]>, u32)>,
     /// The effects of all uncommitted changes, as log records.
@@ -98,7 +101,7 @@ impl Locks {
     }
 
     /// Whether a transaction older than `by` waits for one of these keys that `by` does not hold yet.
-    pub fn has_older_claim(&self, by: (u64, TransactionId), keys: &[Key<'_>], now: u64) -> bool {
+    pub fn has_older_claim(&self, by: (u64, TransactionId), keys: &[Key<'_>], now: BootTime) -> bool {
         let is_older = |claim: &Claim| claim.by < by && now < claim.expires_at;
         keys.iter().any(|key| {
             self.claims.get(&key.hash).is_some_and(is_older) && self.holders.get(&key.hash) != Some(&by.1)
@@ -106,8 +109,8 @@ impl Locks {
     }
 
     /// Notes that a transaction waits for these keys, where no older one does.
-    pub fn claim(&mut self, by: (u64, TransactionId), keys: &[Key<'_>], now: u64) {
-        let new = Claim { by, expires_at: now + CLAIM_NS };
+    pub fn claim(&mut self, by: (u64, TransactionId), keys: &[Key<'_>], now: BootTime) {
+        let new = Claim { by, expires_at: now + CLAIM };
         for key in keys {
             let claim = self.claims.entry(key.hash).or_insert(new);
             if by <= claim.by || now >= claim.expires_at {
@@ -116,18 +119,34 @@ impl Locks {
         }
     }
 
+    /// Notes that a command waits until no key is held. Meanwhile no further transaction enters the shard.
+    pub fn claim_all(&mut self, now: BootTime) {
+        self.all_claimed_until = Some(now + CLAIM);
+    }
+
+    /// Ends the effect of [`Locks::claim_all`].
+    pub fn drop_claim_on_all(&mut self) {
+        self.all_claimed_until = None;
+    }
+
+    /// Whether a command waits until no key is held.
+    pub fn is_all_claimed(&self, now: BootTime) -> bool {
+        self.all_claimed_until.is_some_and(|until| now < until)
+    }
+
     /// Forgets the claims that have expired.
-    pub fn expire_claims(&mut self, now: u64) {
+    pub fn expire_claims(&mut self, now: BootTime) {
+        self.all_claimed_until.take_if(|until| now >= *until);
         self.claims.retain(|_, claim| now < claim.expires_at);
     }
 
     /// Whether there are neither locks nor claims.
     pub(super) fn is_unused(&self) -> bool {
-        self.all.is_empty() && self.claims.is_empty()
+        self.all.is_empty() && self.claims.is_empty() && self.all_claimed_until.is_none()
     }
 
     /// Locks keys that no other transaction holds, and renews the transaction's other locks.
-    pub fn acquire(&mut self, id: TransactionId, age: u64, keys: &[Key<'_>], expires_at: u64) {
+    pub fn acquire(&mut self, id: TransactionId, age: u64, keys: &[Key<'_>], expires_at: BootTime) {
         let new = || Lock { age, expires_at, keys: Vec::new(), effects: Vec::new(), transfer: None };
         let lock = self.all.entry(id).or_insert_with(new);
         lock.expires_at = expires_at.max(lock.expires_at);
@@ -143,14 +162,14 @@ impl Locks {
     }
 
     /// Puts off the expiry of a transaction's locks.
-    pub fn renew(&mut self, id: TransactionId, expires_at: u64) {
+    pub fn renew(&mut self, id: TransactionId, expires_at: BootTime) {
         if let Some(lock) = self.all.get_mut(&id) {
             lock.expires_at = expires_at.max(lock.expires_at);
         }
     }
 
     /// The transactions that hold locks, each with the time at which these expire.
-    pub fn expiries(&self) -> impl Iterator<Item = (TransactionId, u64)> {
+    pub fn expiries(&self) -> impl Iterator<Item = (TransactionId, BootTime)> {
         self.all.iter().map(|(id, lock)| (*id, lock.expires_at))
     }
 

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use ringfort_cluster::{Member, ShardId};
+use ringfort_cluster::{Member, ShardId, lease::BootTime};
 use ringfort_protocol::OwnedArgs;
 use rustc_hash::FxBuildHasher;
 use serde::{Deserialize, Serialize};
@@ -68,8 +68,8 @@ pub struct Prepared {
     pub held: Held,
     /// It changes nothing, so neither the log nor copies know of it.
     pub only_reads: bool,
-    /// When this node last heard of it, by the clock since the machine started.
-    pub heard: u64,
+    /// When this node last heard of it.
+    pub heard: BootTime,
 }
 
 /// A transaction that was applied here.
@@ -80,7 +80,7 @@ pub struct Applied {
     /// The replies to its commands, where this node has them.
     pub replies: Option<Arc<[u8]>>,
     /// When this node last heard of it.
-    pub heard: u64,
+    pub heard: BootTime,
 }
 
 /// The table of one shard.
@@ -320,7 +320,7 @@ mod tests {
 
     fn holding(held: Held) -> Prepared {
         let (request, shards) = (Arc::new(OwnedArgs::default()), Arc::from([ShardId(0), ShardId(1)]));
-        Prepared { request, shards, age: 0, held, only_reads: false, heard: 0 }
+        Prepared { request, shards, age: 0, held, only_reads: false, heard: BootTime::NEVER }
     }
 
     fn keys(hashes: &[u32]) -> Held {
@@ -333,7 +333,7 @@ mod tests {
         core.prepare(id(1), holding(keys(&[5, 6])));
         core.prepare(id(2), holding(keys(&[7])));
         assert!(core.is_held(5) && core.is_held(7) && !core.is_held(8));
-        let applied = Applied { shards: Arc::from([ShardId(0)]), replies: None, heard: 0 };
+        let applied = Applied { shards: Arc::from([ShardId(0)]), replies: None, heard: BootTime::NEVER };
         core.note_applied(id(1), applied);
         assert!(!core.is_held(5) && core.is_any_held());
         assert!(core.release(id(2)) && !core.release(id(2)));

@@ -1,7 +1,9 @@
 //! What a node notes about its own work: counters, how long commands take, and which of them stood out.
 
 pub mod commandlog;
+pub mod cross_shard;
 pub mod latency;
+pub mod slot_patterns;
 pub mod stats;
 pub mod stopwatch;
 pub mod tally;

@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use super::cross_shard::Sampler;
 use crate::runtime::lock::lock;
 
 /// A number that only grows, until it is reset.
@@ -34,6 +35,8 @@ macro_rules! stats {
         #[derive(Debug, Default)]
         pub struct Stats {
             $($(#[$doc])* pub $name: Counter,)*
+            /// A sample of the latest `cross_shard_transactions`.
+            pub recent_cross_shard: Sampler,
             rates: Mutex<Rates>,
         }
 
@@ -41,6 +44,7 @@ macro_rules! stats {
             /// Sets all to zero.
             pub fn reset(&self) {
                 $(self.$name.reset();)*
+                self.recent_cross_shard.reset();
             }
 
             /// All counters, with what they are called here.
@@ -75,6 +79,8 @@ stats! {
     served_for_peers;
     /// Requests that waited for a shard to get a primary.
     held;
+    /// Scripts and transactions with keys in several shards that this node has coordinated and committed.
+    cross_shard_transactions;
     /// Keys that have expired.
     expired;
     /// Fields of hashes that have expired.

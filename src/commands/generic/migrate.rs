@@ -1,4 +1,4 @@
-//! The declaration and the arguments of MIGRATE. The router runs it (`routing/migrate.rs`), and the event loop talks to
+//! The declaration and the arguments of MIGRATE. The router runs it (`router/scatter/migrate.rs`), and the event loop talks to
 //! the target (`net/targets.rs`).
 
 use std::{fmt, time::Duration};

@@ -15,7 +15,6 @@
 //! | [`awaited`] | internal: the steps of blocking commands whose keys live on several nodes |
 //! | [`carry`] | internal: values on their way between nodes |
 //! | [`on_shards`] | internal: runs a command on some shards of a node |
-//! | [`released`] | internal: what nodes of the release before this one send |
 
 pub(crate) mod awaited;
 pub(crate) mod carry;
@@ -28,7 +27,6 @@ mod object;
 pub(crate) mod on_shards;
 mod pattern;
 mod presence;
-pub(crate) mod released;
 pub(crate) mod rename;
 pub(crate) mod scan;
 mod sort;

@@ -1,17 +1,16 @@
-//! `transaction.access`: the request by which a coordinator locks keys of one shard, reads them, and runs a command on them.
+//! `transaction.access`: the request by which a coordinator locks keys of one shard, reads them, and runs commands on them.
 //!
-//! The request is `transaction.access shard header effects (tag name member)… [command…]`. The response is a
+//! The request is `transaction.access shard header effects (tag name member)… command…`. The response is a
 //! [vote](super::vote) other than *yes*, or an array of strings: a description and records for each key that was read, and then
-//! the [outcome](Outcome) of the command. Keys, values and replies are words of their own, so they are not encoded twice.
+//! the [outcome](Outcome) of each command. Keys, values and replies are words of their own, so they are not encoded twice.
 
-use ringfort_cluster::{ShardId, codec};
+use ringfort_cluster::codec;
 use ringfort_protocol::{Args, OwnedArgs, elements};
 use serde::{Deserialize, Serialize};
 
 use super::{
     excerpt::{Contents, Excerpt},
     request::Call,
-    shard::{ACCESS, ask},
 };
 use crate::{
     commands::{Reply, resolve},
@@ -30,7 +29,7 @@ pub struct Header {
     pub age: u64,
     /// The time at which its commands run, in Unix milliseconds.
     pub now: u64,
-    /// The seed for the random choices of the command.
+    /// The seed for the random choices of the commands.
     pub random: u64,
     /// It has locked keys of this shard before. If these locks are gone, the vote is *no*.
     pub has_locks: bool,
@@ -38,7 +37,7 @@ pub struct Header {
     pub may_wait: bool,
     /// Reads do not mark keys as used.
     pub silent: bool,
-    /// The command's reply is to be in RESP3.
+    /// The commands' replies are to be in RESP3.
     pub resp3: bool,
 }
 
@@ -62,15 +61,16 @@ pub struct Request<'a> {
     pub effects: &'a [u8],
     /// The keys to lock and read.
     pub reads: Vec<Read<'a>>,
-    /// A command to run on locked keys.
-    pub call: Option<Call<'a>>,
+    /// Commands to run on locked keys, in this order.
+    pub calls: Vec<Call<'a>>,
 }
 
 impl<'a> Request<'a> {
-    /// The words of the request.
-    pub fn encode(&self, shard: ShardId) -> OwnedArgs {
-        let header = codec::encode(&(self.header, self.reads.len(), self.call.map(|call| call.db)));
-        let mut args = ask(&ACCESS, shard, [header.as_slice(), self.effects].into_iter());
+    /// Appends the words that follow the shard.
+    pub(super) fn encode(&self, args: &mut OwnedArgs) {
+        let calls: Vec<(u8, usize)> = self.calls.iter().map(|call| (call.db, call.args.len())).collect();
+        args.push(&codec::encode(&(self.header, self.reads.len(), calls)));
+        args.push(self.effects);
         for Read { db, name, excerpt } in &self.reads {
             let (tag, member) = match *excerpt {
                 Excerpt::Nothing => (0, &[][..]),
@@ -82,13 +82,12 @@ impl<'a> Request<'a> {
             };
             [&[*db, tag][..], name, member].into_iter().for_each(|word| args.push(word));
         }
-        self.call.iter().flat_map(|call| call.args.iter()).for_each(|word| args.push(word));
-        args
+        self.calls.iter().flat_map(|call| call.args.iter()).for_each(|word| args.push(word));
     }
 
     /// Reads a request. Returns `None` if it is malformed.
-    pub fn parse(args: Args<'a>) -> Option<Self> {
-        let (header, count, db): (Header, usize, Option<u8>) = codec::decode(args.get(2)?).ok()?;
+    pub(super) fn parse(args: Args<'a>) -> Option<Self> {
+        let (header, count, sizes): (Header, usize, Vec<(u8, usize)>) = codec::decode(args.get(2)?).ok()?;
         let end = count.checked_mul(3)?.checked_add(HEAD).filter(|end| *end <= args.len())?;
         let read = |at: usize| {
             let &[db @ 0..DATABASES, tag] = args.at(at) else { return None };
@@ -104,15 +103,16 @@ impl<'a> Request<'a> {
             Some(Read { db, name: args.at(at + 1), excerpt })
         };
         let reads = (HEAD..end).step_by(3).map(read).collect::<Option<_>>()?;
-        let words = args.slice(end..);
-        let call = match db {
-            None => None,
-            Some(db) if db < DATABASES && !words.is_empty() => {
-                Some(Call { command: resolve(words).ok()?, args: words, db })
+        let (mut rest, mut calls) = (args.slice(end..), Vec::new());
+        for (db, len) in sizes {
+            if db >= DATABASES || !(1..=rest.len()).contains(&len) {
+                return None;
             }
-            Some(_) => return None,
-        };
-        Some(Self { header, effects: args.at(3), reads, call })
+            let words = rest.slice(0..len);
+            calls.push(Call { command: resolve(words).ok()?, args: words, db });
+            rest = rest.slice(len..);
+        }
+        Some(Self { header, effects: args.at(3), reads, calls })
     }
 }
 
@@ -147,25 +147,26 @@ pub struct Outcome {
 pub struct Response {
     /// For each read, what the records are, and the records.
     pub values: Vec<(Contents, Vec<u8>)>,
-    /// The result of the command, if there was one.
-    pub outcome: Option<Outcome>,
+    /// The result of each command.
+    pub outcomes: Vec<Outcome>,
 }
 
 impl Response {
     /// Writes the response as a reply.
     pub fn write(&self, out: &mut Reply) {
-        let rest = self.outcome.as_ref().map_or(0, |outcome| 3 + 3 * outcome.notifications.len());
+        let rest: usize = self.outcomes.iter().map(|outcome| 3 + 3 * outcome.notifications.len()).sum();
         out.array(2 * self.values.len() + rest);
         for (contents, records) in &self.values {
             out.bulk(&codec::encode(contents));
             out.bulk(records);
         }
-        let Some(outcome) = &self.outcome else { return };
-        out.bulk(&codec::encode(&(outcome.lookups, &outcome.kinds)));
-        out.bulk(&outcome.reply);
-        out.bulk(&outcome.effects);
-        for Notification { key, channel, text } in &outcome.notifications {
-            [key, channel, text].into_iter().for_each(|word| out.bulk(word));
+        for outcome in &self.outcomes {
+            out.bulk(&codec::encode(&(outcome.lookups, &outcome.kinds, outcome.notifications.len())));
+            out.bulk(&outcome.reply);
+            out.bulk(&outcome.effects);
+            for Notification { key, channel, text } in &outcome.notifications {
+                [key, channel, text].into_iter().for_each(|word| out.bulk(word));
+            }
         }
     }
 
@@ -179,14 +180,15 @@ impl Response {
         for _ in 0..reads {
             response.values.push((codec::decode(words.next()?).ok()?, words.next()?.to_vec()));
         }
-        let Some(figures) = words.next() else { return Some(response) };
-        let (lookups, kinds) = codec::decode(figures).ok()?;
-        let mut next = || words.next().map(<[u8]>::to_vec);
-        let (reply, effects, mut notifications) = (next()?, next()?, Vec::new());
-        while let Some(key) = next() {
-            notifications.push(Notification { key, channel: next()?, text: next()? });
+        while let Some(figures) = words.next() {
+            let (lookups, kinds, count): (_, _, usize) = codec::decode(figures).ok()?;
+            let mut next = || words.next().map(<[u8]>::to_vec);
+            let (reply, effects, mut notifications) = (next()?, next()?, Vec::new());
+            for _ in 0..count {
+                notifications.push(Notification { key: next()?, channel: next()?, text: next()? });
+            }
+            response.outcomes.push(Outcome { reply, effects, lookups, kinds, notifications });
         }
-        response.outcome = Some(Outcome { reply, effects, lookups, kinds, notifications });
         Some(response)
     }
 }

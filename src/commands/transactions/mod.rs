@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod excerpt;
+pub mod message;
 pub mod request;
 pub mod shard;
 pub mod staging;

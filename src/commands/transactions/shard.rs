@@ -1,11 +1,9 @@
-//! What nodes ask the primary of one shard about its part of a transaction over several shards, and what of that is in the
-//! shard's log.
-//!
-//! `docs/architecture/transactions.md` tells the way from the first request to the last.
+//! The internal commands that carry [messages](super::message) to the primary of a shard, and the records that a transaction
+//! leaves in the shard's log. `docs/architecture/transactions.md` describes the protocol.
 
 use std::sync::Arc;
 
-use ringfort_cluster::{ShardId, Version, codec};
+use ringfort_cluster::{ShardId, Version, codec, lease::BootTime};
 use ringfort_protocol::{Args, OwnedArgs};
 use serde::{Deserialize, Serialize};
 
@@ -19,36 +17,32 @@ use crate::{
     },
 };
 
-/// What the primary of a shard is asked.
+/// The kind of a [`Message`](super::message::Message).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
-    /// To lock keys, read them, and run a command on them: see [`access`](super::access).
+pub enum MessageKind {
+    /// `transaction.access shard …`: see [`access`](super::access).
     Access,
-    /// To apply and log a part of a [staged](staging) value. `transaction.stage shard id records`.
+    /// `transaction.stage shard id records`.
     Stage,
-    /// To put off the expiry of a transaction's locks. `transaction.renew shard id`.
+    /// `transaction.renew shard id`.
     Renew,
-    /// To release the locks of a transaction that has written nothing, and vote on whether they have lasted until now.
     /// `transaction.unlock shard id`.
     Unlock,
-    /// To hold the keys, if the transaction can be applied. `transaction.prepare shard id terms request`.
+    /// `transaction.prepare shard id options request`.
     Prepare,
-    /// To apply it: all of its shards have it prepared. Replies with the replies to its commands. `transaction.commit shard
-    /// id`.
+    /// `transaction.commit shard id`.
     Commit,
-    /// To let the keys go. `transaction.release shard id`.
+    /// `transaction.release shard id`.
     Release,
-    /// Whether the shard has it prepared or applied. If not, it never will. `transaction.ask shard id`.
-    Known,
-    /// To reply once its replicas have applied these, which all of their shards have prepared. `transaction.settle shard id
-    /// [id …]`.
+    /// `transaction.known shard id`.
+    Query,
+    /// `transaction.settle shard id [id …]`.
     Settle,
-    /// To reply once it serves the shard and no transaction holds any of its keys. `transaction.served shard`.
+    /// `transaction.served shard`.
     Served,
-    /// Whether a key is in the way of the next slot rule, which this version of the topology has noted. `slots.search shard
-    /// version [position]`.
-    InTheWay,
-    /// To forget these, which all of their shards have applied. `transaction.forget shard id [id …]`.
+    /// `slots.search shard (version, position)`.
+    SearchSlots,
+    /// `transaction.forget shard id [id …]`.
     Forget,
 }
 
@@ -62,41 +56,41 @@ const ASK: Command = Command {
 const ASK_ONCE: Command = Command { flags: Flags::WRITE.and(Flags::SKIP_SLOWLOG), ..ASK };
 
 pub(crate) static PREPARE: Command =
-    Command { name: "transaction.prepare", run: Run::InShard(Ask::Prepare), ..ASK };
+    Command { name: "transaction.prepare", run: Run::InShard(MessageKind::Prepare), ..ASK };
 /// Like [`PREPARE`], but the vote is *no* unless the transaction still holds its locks.
 pub(crate) static PREPARE_LOCKED: Command =
-    Command { name: "transaction.prepare.locked", run: Run::InShard(Ask::Prepare), ..ASK };
+    Command { name: "transaction.prepare.locked", run: Run::InShard(MessageKind::Prepare), ..ASK };
 pub(crate) static ACCESS: Command =
-    Command { name: "transaction.access", arity: -4, run: Run::InShard(Ask::Access), ..ASK_ONCE };
+    Command { name: "transaction.access", arity: -4, run: Run::InShard(MessageKind::Access), ..ASK_ONCE };
 pub(crate) static STAGE: Command =
-    Command { name: "transaction.stage", arity: 4, run: Run::InShard(Ask::Stage), ..ASK_ONCE };
+    Command { name: "transaction.stage", arity: 4, run: Run::InShard(MessageKind::Stage), ..ASK_ONCE };
 pub(crate) static RENEW: Command =
-    Command { name: "transaction.renew", run: Run::InShard(Ask::Renew), ..ASK };
+    Command { name: "transaction.renew", run: Run::InShard(MessageKind::Renew), ..ASK };
 pub(crate) static UNLOCK: Command =
-    Command { name: "transaction.unlock", run: Run::InShard(Ask::Unlock), ..ASK };
+    Command { name: "transaction.unlock", run: Run::InShard(MessageKind::Unlock), ..ASK };
 pub(crate) static COMMIT: Command =
-    Command { name: "transaction.commit", run: Run::InShard(Ask::Commit), ..ASK };
+    Command { name: "transaction.commit", run: Run::InShard(MessageKind::Commit), ..ASK };
 pub(crate) static RELEASE: Command =
-    Command { name: "transaction.release", run: Run::InShard(Ask::Release), ..ASK };
+    Command { name: "transaction.release", run: Run::InShard(MessageKind::Release), ..ASK };
 pub(crate) static KNOWN: Command =
-    Command { name: "transaction.known", run: Run::InShard(Ask::Known), ..ASK };
+    Command { name: "transaction.known", run: Run::InShard(MessageKind::Query), ..ASK };
 pub(crate) static SETTLE: Command =
-    Command { name: "transaction.settle", run: Run::InShard(Ask::Settle), ..ASK };
+    Command { name: "transaction.settle", run: Run::InShard(MessageKind::Settle), ..ASK };
 pub(crate) static SERVED: Command = Command {
     name: "transaction.served",
     arity: 2,
     flags: Flags::READONLY,
-    run: Run::InShard(Ask::Served),
+    run: Run::InShard(MessageKind::Served),
     ..ASK
 };
 pub(crate) static IN_THE_WAY: Command = Command {
     name: "slots.search",
     flags: Flags::READONLY.and(Flags::SKIP_SLOWLOG),
-    run: Run::InShard(Ask::InTheWay),
+    run: Run::InShard(MessageKind::SearchSlots),
     ..ASK
 };
 pub(crate) static FORGET: Command =
-    Command { name: "transaction.forget", run: Run::InShard(Ask::Forget), ..ASK };
+    Command { name: "transaction.forget", run: Run::InShard(MessageKind::Forget), ..ASK };
 
 /// `transaction.probe key`: replies once the key is served, and neither reads it nor marks it as used.
 pub(crate) static PROBE: Command = Command {
@@ -111,38 +105,31 @@ pub(crate) static PROBE: Command = Command {
     ..Command::BASE
 };
 
-/// What holds for all parts of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
-    /// All of its shards.
+/// The options of PREPARE.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrepareOptions {
+    /// All shards of the transaction.
     pub shards: Vec<ShardId>,
-    /// When the client asked for it, in Unix milliseconds. Attempts keep it: the older one goes first.
+    /// When its first attempt began, in Unix milliseconds. Conflicts are decided by it.
     pub age: u64,
-    /// The version of the topology by which this attempt began.
+    /// The version of the topology with which this attempt began.
     pub version: Version,
     /// The time at which its commands run, in Unix milliseconds.
     pub now: u64,
-    /// The seed of what they choose.
+    /// The seed of their random choices.
     pub random: u64,
-    /// It holds nothing elsewhere, so it may wait for its keys.
+    /// It holds no key in another shard, so it may also wait for an older transaction.
     pub may_wait: bool,
-    /// It is applied however short memory is.
+    /// It is applied even if memory is full.
     pub ignores_memory: bool,
-    /// It only reads: neither the log nor the replicas need to know of it.
+    /// It only reads, so it is neither logged nor replicated.
     pub only_reads: bool,
-    /// Its commands are the effects of others, and do not count as commands.
+    /// Its commands are the effects of other commands, and are not counted.
     pub are_effects: bool,
-    /// In this shard, it holds all keys, not only those that it names.
+    /// It reserves all keys of this shard, not only those that it names.
     pub holds_all: bool,
-    /// The client speaks RESP3.
+    /// The client uses RESP3.
     pub resp3: bool,
-}
-
-/// The arguments of a request to the primary of a shard.
-pub fn ask<'a>(command: &Command, shard: ShardId, rest: impl Iterator<Item = &'a [u8]>) -> OwnedArgs {
-    let mut args: OwnedArgs = [command.name.as_bytes(), &shard.0.to_le_bytes()].into_iter().collect();
-    rest.for_each(|arg| args.push(arg));
-    args
 }
 
 /// The shard that a request names.
@@ -151,26 +138,21 @@ pub fn shard_of(args: Args<'_>, shards: u16) -> Option<ShardId> {
     (shard < shards).then_some(ShardId(shard))
 }
 
-/// The transactions that a request names.
-pub fn ids(args: Args<'_>) -> impl Iterator<Item = TransactionId> {
-    args.iter().skip(2).filter_map(|id| codec::decode(id).ok())
+/// Reads [`MessageKind::Prepare`]: the id, the options, and the commands.
+pub fn read_prepare(args: Args<'_>) -> Option<(TransactionId, PrepareOptions, Args<'_>)> {
+    let (id, options) = (codec::decode(args.get(2)?).ok()?, codec::decode(args.get(3)?).ok()?);
+    Some((id, options, args.slice(4..)))
 }
 
-/// Reads [`Ask::Prepare`]: the id, the terms, and the commands.
-pub fn read_prepare(args: Args<'_>) -> Option<(TransactionId, Terms, Args<'_>)> {
-    let (id, terms) = (codec::decode(args.get(2)?).ok()?, codec::decode(args.get(3)?).ok()?);
-    Some((id, terms, args.slice(4..)))
-}
-
-/// What a transaction holds in a shard.
-pub fn held_by(terms: &Terms, request: Args<'_>, seed: u64) -> Held {
-    match terms.holds_all {
+/// The keys that a transaction reserves in a shard.
+pub fn held_by(options: &PrepareOptions, request: Args<'_>, seed: u64) -> Held {
+    match options.holds_all {
         true => Held::All,
         false => Held::Keys(REQUEST.names(request).map(|name| Key::new(name, seed).hash).collect()),
     }
 }
 
-/// What the log gets when a transaction is prepared, of the arguments of [`Ask::Prepare`].
+/// The log record of a prepared transaction, from the arguments of [`MessageKind::Prepare`].
 pub fn prepared(args: Args<'_>) -> OwnedArgs {
     std::iter::once(PREPARED.name.as_bytes()).chain(args.iter().skip(2)).collect()
 }
@@ -180,25 +162,26 @@ pub fn request_of(logged: Args<'_>) -> Args<'_> {
     logged.slice(3..)
 }
 
-/// The terms of a prepared transaction.
-pub fn terms_of(logged: Args<'_>) -> Option<Terms> {
+/// The options of a prepared transaction.
+pub fn options_of(logged: Args<'_>) -> Option<PrepareOptions> {
     codec::decode(logged.get(2)?).ok()
 }
 
-/// What the log of a shard has of transactions.
+/// The log records of transactions.
 pub(in crate::commands) static EFFECTS: [&Command; 6] =
     [&PREPARED, &APPLIED, &RELEASED, &FORGOTTEN, &staging::STAGED, &staging::INSTALL];
 
 const EFFECT: Command = Command { arity: -2, flags: Flags::WRITE, ..Command::BASE };
 
-/// `transaction.prepared id terms request`.
+/// `transaction.prepared id options request`.
 static PREPARED: Command = Command {
     name: "transaction.prepared",
     run: Run::EachShard(|cx, args| {
-        let (id, terms) = (id(args)?, terms_of(args).ok_or(UNREADABLE)?);
-        let held = held_by(&terms, request_of(args), cx.limits.hash_seed);
-        let (request, shards) = (Arc::new(args.into()), terms.shards.as_slice().into());
-        let prepared = Prepared { request, shards, age: terms.age, held, only_reads: false, heard: 0 };
+        let (id, options) = (id(args)?, options_of(args).ok_or(UNREADABLE)?);
+        let held = held_by(&options, request_of(args), cx.limits.hash_seed);
+        let (request, shards) = (Arc::new(args.into()), options.shards.as_slice().into());
+        let prepared =
+            Prepared { request, shards, age: options.age, held, only_reads: false, heard: BootTime::NEVER };
         each(cx, |core| core.prepare(id, prepared.clone()))
     }),
     ..EFFECT
@@ -212,7 +195,10 @@ static APPLIED: Command = Command {
             args.get(2).and_then(|bytes| codec::decode(bytes).ok()).ok_or(UNREADABLE)?;
         let (id, shards) = (id(args)?, Arc::<[ShardId]>::from(shards));
         each(cx, |core| {
-            core.note_applied(id, Applied { shards: Arc::clone(&shards), replies: None, heard: 0 });
+            core.note_applied(
+                id,
+                Applied { shards: Arc::clone(&shards), replies: None, heard: BootTime::NEVER },
+            );
         })
     }),
     ..EFFECT
@@ -251,17 +237,17 @@ fn each(cx: &mut Cx<'_>, mut change: impl FnMut(&mut crate::store::Core)) -> Res
     Ok(Done::Logged)
 }
 
-/// What the log gets when a transaction was applied.
+/// The log record of an applied transaction.
 pub fn applied(id: TransactionId, shards: &[ShardId]) -> [Vec<u8>; 3] {
     [APPLIED.name.into(), codec::encode(&id), codec::encode(&shards)]
 }
 
-/// What the log gets when a transaction was released.
+/// The log record of an aborted transaction.
 pub fn released(id: TransactionId) -> [Vec<u8>; 2] {
     [RELEASED.name.into(), codec::encode(&id)]
 }
 
-/// What the log gets when a transaction was forgotten.
+/// The log record of a forgotten transaction.
 pub fn forgotten(id: TransactionId) -> [Vec<u8>; 2] {
     [FORGOTTEN.name.into(), codec::encode(&id)]
 }

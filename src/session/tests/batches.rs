@@ -74,13 +74,13 @@ impl World {
             Session::new(Client::new(shared.unwrap(), PortKind::Client, node.users.default_user()), 2);
         let watcher = is_watched.then(|| Bench::watching(&node));
         node.config.change(settings).unwrap();
-        bench.router.turn();
+        bench.router.begin_turn();
         Self { node, bench, watcher }
     }
 
     /// What has become of it: the node's data, counts and logs, who was served, and what others were shown.
     fn outcome(&mut self) -> String {
-        self.bench.router.publish();
+        self.bench.router.publish_stats();
         let Self { node, bench, watcher } = self;
         let logs = (0..testing::SHARDS).map(|shard| {
             let shard = node.store.lock(ShardId(shard));
@@ -92,7 +92,7 @@ impl World {
         let histograms = node.latency.histograms();
         let tracked = histograms.iter().map(|(name, times)| format!("{name} {}", times.len()));
         let shown = watcher.as_mut().map(Bench::watch);
-        let completions = bench.router.completions.iter();
+        let completions = bench.router.replies();
         let served = completions.map(|done| format!("{} {}", done.conn, done.reply.escape_ascii()));
         // CLIENT LIST shows an earlier command until a blocking one has begun to wait.
         let last = (!bench.session.is_about_to_wait()).then(|| bench.session.client.shared.texts().command);
@@ -286,11 +286,11 @@ fn a_shard_that_goes_while_a_pipeline_runs_takes_its_commands_with_it() {
             is_locked.wait();
             bench.pipe(&commands.each_ref().map(String::as_str))
         });
-        assert_eq!((left, sent.as_str(), bench.session.output.holes()), (0, ":1 :1 ", 2), "{role:?}");
+        assert_eq!((left, sent.as_str(), bench.session.output.reply_slots()), (0, ":1 :1 ", 2), "{role:?}");
         // It comes back: what waited is run in its order, and the replies are sent in theirs.
         node.store.lock(ShardId(2)).core.role = Role::Primary;
-        bench.router.retry_unrouted();
-        for completion in std::mem::take(&mut bench.router.completions) {
+        bench.router.retry_held();
+        for completion in bench.router.take_replies() {
             bench.session.complete(completion, &mut bench.router);
         }
         assert_eq!(bench.sent(), ":1 :1 :2 :2 ");
@@ -302,8 +302,7 @@ fn who_waits_for_a_key_is_served_between_two_commands_of_a_pipeline() {
     let mut world = World::new(&[], false);
     let (_, sent) = world.bench.pipe(&["LPUSH q a", "LLEN q", "RPUSH q b", "LLEN q"]);
     assert_eq!(sent, ":1 :0 :1 :1 ");
-    let served: Vec<_> =
-        world.bench.router.completions.iter().map(|done| (done.conn, &done.reply[..])).collect();
+    let served: Vec<_> = world.bench.router.replies().map(|done| (done.conn, &done.reply[..])).collect();
     assert_eq!(served, [(1, &b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"[..])]);
 }
 

@@ -21,7 +21,7 @@ use crate::{
     config::{Allowed, Settings},
     env::{Clock, clock::COARSE_TICK},
     node::{Node, testing},
-    routing::{LogPositions, Parking},
+    router::{LogPositions, Shared},
     telemetry::latency::Event,
 };
 
@@ -34,8 +34,8 @@ impl Bench {
     fn new(node: &Arc<Node>) -> Self {
         let shared = node.clients.enter(([127, 0, 0, 1], 9).into(), ([127, 0, 0, 1], 1).into(), 3, 0, 9);
         let client = Client::new(shared.unwrap(), PortKind::Client, node.users.default_user());
-        let mut router = Router::new(Arc::clone(node), Arc::new(Parking::new(1)), 0, 7);
-        router.turn();
+        let mut router = Router::new(Arc::clone(node), Arc::new(Shared::new(1)), 0, 7);
+        router.begin_turn();
         Self { router, session: Session::new(client, 1) }
     }
 
@@ -66,15 +66,15 @@ fn a_pause_of_writes_lets_reads_pass_and_keeps_the_rest() {
     let node = Arc::new(testing::node());
     let mut bench = Bench::new(&node);
     node.clients.pause_until(node.clock.boot() + 1_000, Pause::Writes, node.clock.boot());
-    bench.router.turn();
+    bench.router.begin_turn();
     let (rest, sent) = bench.receive("GET k\r\nSET k\r\nSET k v\r\nGET k\r\n");
     assert_eq!(rest, "SET k v\r\nGET k\r\n");
     assert_eq!(sent, "$-1 -ERR wrong number of arguments for 'set' command ");
     assert!(!bench.session.may_go_on());
-    assert_eq!(bench.router.paused, [1]);
+    assert_eq!(bench.router.connections(crate::router::Output::Paused), [1]);
     assert_eq!(node.tallies.calls(), 1);
     node.clients.unpause();
-    bench.router.turn();
+    bench.router.begin_turn();
     bench.session.resume();
     assert_eq!(bench.receive(rest), ("", "+OK $1 v ".to_owned()));
 }
@@ -85,7 +85,7 @@ fn a_pause_of_all_lets_only_its_end_pass() {
     let mut bench = Bench::new(&node);
     let (rest, sent) = bench.receive("CLIENT PAUSE 1000\r\n");
     assert_eq!((rest, sent.as_str()), ("", "+OK "));
-    bench.router.turn();
+    bench.router.begin_turn();
     assert_eq!(bench.receive("PING\r\n").0, "PING\r\n");
     let mut other = Bench::new(&node);
     assert_eq!(other.receive("CLIENT UNPAUSE\r\n").1, "+OK ");
@@ -155,12 +155,14 @@ fn what_the_loop_does_for_a_session_blocks_it_until_the_answer() {
     let mut bench = Bench::new(&node);
     let (rest, sent) = bench.receive("PING\r\nDEBUG SLEEP 1\r\nPING\r\n");
     assert_eq!((rest, sent.as_str()), ("PING\r\n", "+PONG "));
-    let Some((Asker::Client { hole, .. }, later)) = bench.router.for_later.pop() else { panic!("asked") };
+    let Some((ReplyTo::Client { reply_slot, .. }, later)) = bench.router.take_later().pop() else {
+        panic!("asked")
+    };
     assert_eq!(later, Later::Sleep(Duration::from_secs(1)));
     assert!(!bench.session.may_go_on() && !bench.session.is_idle());
     let completion = Completion {
         conn: 1,
-        hole,
+        reply_slot,
         reply: b"+OK\r\n".to_vec(),
         written: LogPositions::new(),
         asked: None,
@@ -178,7 +180,7 @@ fn commands_are_slow_from_the_threshold_on() {
     let slow = node.commandlog.of(Kind::Slow);
     assert!(slow.is_empty());
     node.config.change(&[("slowlog-log-slower-than", "0"), ("slowlog-max-len", "2")]).unwrap();
-    bench.router.turn();
+    bench.router.begin_turn();
     bench.receive("SET a 2\r\nGET a\r\nNOSUCH\r\nCLIENT ID\r\n");
     let entries = slow.newest(9);
     let names: Vec<_> = entries.iter().map(|entry| entry.args[0].escape_ascii().to_string()).collect();
@@ -191,7 +193,7 @@ fn commands_stand_out_by_their_bytes_and_by_those_of_their_replies() {
     let mut bench = Bench::new(&node);
     let limits = [("commandlog-request-larger-than", "100"), ("commandlog-reply-larger-than", "40000")];
     node.config.change(&limits).unwrap();
-    bench.router.turn();
+    bench.router.begin_turn();
     let large = "x".repeat(20_000);
     bench.receive(&format!("SET a {large}\r\nGET a\r\nMGET a a\r\nGET {}\r\n", "n".repeat(200)));
     let entries = |kind| {
@@ -203,11 +205,11 @@ fn commands_stand_out_by_their_bytes_and_by_those_of_their_replies() {
     assert_eq!(entries(Kind::LargeReply), [(2 * (20_000 + 10) + 4, "MGET".to_owned())]);
     assert!(entries(Kind::Slow).is_empty());
     // The length of a reply from elsewhere is checked when it is there.
-    let hole = bench.session.output.leave_hole(false, commands::find(b"keys").unwrap(), 0);
+    let reply_slot = bench.session.output.reserve_slot(false, commands::find(b"keys").unwrap(), 0);
     let asked = Some(vec![b"KEYS".to_vec()]);
     let completion = Completion {
         conn: 1,
-        hole,
+        reply_slot,
         reply: vec![b'x'; 50_000],
         written: LogPositions::new(),
         asked,
@@ -224,16 +226,16 @@ fn commands_are_tracked_and_watched_as_the_settings_say() {
     bench.receive("GET a\r\nCONFIG GET hz\r\n");
     assert!(node.latency.histograms().is_empty());
     node.config.change(&[("latency-tracking", "yes")]).unwrap();
-    bench.router.turn();
+    bench.router.begin_turn();
     bench.receive("GET a\r\nget b\r\nNOSUCH\r\nCONFIG GET hz\r\n");
-    bench.router.publish();
+    bench.router.publish_stats();
     let calls = |name| node.latency.histograms().get(name).map(|histogram| histogram.len());
     assert_eq!((calls("get"), calls("config|get"), node.latency.histograms().len()), (Some(2), Some(1), 2));
     // Off again: what was counted stays, and nothing is added.
     node.config.change(&[("latency-tracking", "no"), ("latency-monitor-threshold", "5")]).unwrap();
-    bench.router.turn();
+    bench.router.begin_turn();
     bench.receive("GET a\r\n");
-    bench.router.publish();
+    bench.router.publish_stats();
     assert_eq!(calls("get"), Some(2));
     // The clock of this node stands still, so the times are made up.
     for (name, millis) in [("get", 4), ("get", 6), ("keys", 7)] {
@@ -266,10 +268,12 @@ fn a_server_that_follows_is_sent_the_stream_alone() {
     let node = Arc::new(testing::node());
     let mut bench = Bench::new(&node);
     assert_eq!(bench.receive("REPLCONF capa eof\r\nSYNC\r\n").1, "+OK ");
-    let Some((Asker::Client { hole, .. }, later)) = bench.router.for_later.pop() else { panic!("it is fed") };
+    let Some((ReplyTo::Client { reply_slot, .. }, later)) = bench.router.take_later().pop() else {
+        panic!("it is fed")
+    };
     assert!(matches!(later, Later::Feed { reply, .. } if reply.is_empty()));
     let (reply, written) = (Vec::new(), LogPositions::new());
-    let completion = Completion { conn: 1, hole, reply, written, asked: None, slow: None };
+    let completion = Completion { conn: 1, reply_slot, reply, written, asked: None, slow: None };
     bench.session.complete(completion, &mut bench.router);
     let replica = node.clients.replicas.get(bench.session.client.shared.id).unwrap();
     let post = Post { bytes: b"+data\r\n".to_vec(), shared: Vec::new() };
@@ -308,7 +312,7 @@ fn what_was_run_in_a_turn_is_confirmed_while_the_lease_lasts() {
     let end = |router: &mut Router, until: u64, ends: u64| {
         at(5 * COARSE_TICK);
         node.lease.set(until);
-        router.keep_turn();
+        router.continue_turn();
         at(ends);
         router.end_turn()
     };
@@ -329,8 +333,8 @@ fn connections_of_one_turn_see_one_time_until_the_coarse_clock_moves() {
     let mut router = Bench::new(&node).router;
     let mut time_at = |nanos: u64| {
         clock.boot.store(nanos, Ordering::Relaxed);
-        router.keep_turn();
-        router.now.boot
+        router.continue_turn();
+        router.now().boot
     };
     assert_eq!(time_at(COARSE_TICK + 1), COARSE_TICK + 1);
     assert_eq!(time_at(COARSE_TICK + 2), COARSE_TICK + 1);
@@ -338,8 +342,8 @@ fn connections_of_one_turn_see_one_time_until_the_coarse_clock_moves() {
     assert_eq!(time_at(2 * COARSE_TICK + 3), 2 * COARSE_TICK);
     router.end_turn();
     clock.boot.store(2 * COARSE_TICK + 4, Ordering::Relaxed);
-    router.keep_turn();
-    assert_eq!(router.now.boot, 2 * COARSE_TICK + 4);
+    router.continue_turn();
+    assert_eq!(router.now().boot, 2 * COARSE_TICK + 4);
 }
 
 /// The line of a command, as this test's clock and clients have it.
@@ -366,7 +370,7 @@ fn who_watches_reads_what_it_runs_itself_between_its_replies() {
 fn others_are_shown_what_was_run_as_it_came_and_no_password() {
     let node = Arc::new(testing::node());
     let (mut watcher, mut other) = (Bench::watching(&node), Bench::new(&node));
-    other.router.turn();
+    other.router.begin_turn();
     other.receive(
         "set k v\r\nGET k x\r\nNOSUCH\r\nCONFIG GET hz\r\nSLOWLOG LEN\r\nLPUSH k x\r\nAUTH me secret\r\n",
     );
@@ -392,10 +396,10 @@ fn nothing_is_shown_that_was_refused_for_where_its_keys_are_or_for_want_of_memor
     other.receive("SET k v\r\n");
     let mut watcher = Bench::watching(&node);
     other.session.client.door = PortKind::Cluster;
-    other.router.turn();
+    other.router.begin_turn();
     assert!(other.receive("MGET a b\r\n").1.starts_with("-CROSSSLOT "));
     node.config.change(&[("maxmemory", "1")]).unwrap();
-    other.router.turn();
+    other.router.begin_turn();
     assert!(other.receive("SET k v\r\n").1.starts_with("-OOM "));
     other.receive("GET k\r\n");
     assert_eq!(watcher.watch(), line(0, "GET k"));
@@ -405,7 +409,7 @@ fn nothing_is_shown_that_was_refused_for_where_its_keys_are_or_for_want_of_memor
 fn who_takes_no_replies_is_shown_nothing() {
     let node = Arc::new(testing::node());
     let (mut watcher, mut other) = (Bench::watching(&node), Bench::new(&node));
-    other.router.turn();
+    other.router.begin_turn();
     watcher.receive("CLIENT REPLY OFF\r\n");
     other.receive("GET k\r\n");
     assert_eq!(watcher.receive("PING\r\n").1 + &watcher.watch(), "");
@@ -449,11 +453,11 @@ fn commands_are_counted_with_what_came_of_them() {
         [("-ERR no\r\n", (1, 0, 1)), ("-OOM no\r\n", (1, 1, 1)), ("$1\r\nv\r\n", (2, 1, 1))]
     {
         let command = commands::find(b"set").unwrap();
-        let hole = bench.session.output.leave_hole(false, command, 0);
-        bench.router.tally.call(command.number, 0);
+        let reply_slot = bench.session.output.reserve_slot(false, command, 0);
+        bench.router.tally().call(command.number, 0);
         let reply = reply.as_bytes().to_vec();
         let completion =
-            Completion { conn: 1, hole, reply, written: LogPositions::new(), asked: None, slow: None };
+            Completion { conn: 1, reply_slot, reply, written: LogPositions::new(), asked: None, slow: None };
         bench.session.complete(completion, &mut bench.router);
         assert_eq!(counted("set"), outcome);
     }
@@ -485,7 +489,7 @@ fn the_lease_is_held_against_the_exact_clock_though_the_coarse_one_stands_still(
     let node = Arc::new(Node { clock: clock.clone(), ..testing::node() });
     let mut router = Bench::new(&node).router;
     node.lease.set(3 * COARSE_TICK);
-    router.keep_turn();
+    router.continue_turn();
     clock.0.store(3 * COARSE_TICK, Ordering::Relaxed);
     assert!(!router.end_turn());
 }

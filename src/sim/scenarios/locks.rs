@@ -1,6 +1,6 @@
 //! Scripts and commands over several shards: their locks, their uncommitted changes, and their cost.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use crate::{
     sim::{self, Client, Cluster, Traffic, Value},
@@ -17,12 +17,12 @@ const OTHER: usize = 2;
 /// Pops a job from an undeclared list, and pushes it to another one.
 const MOVE: &str = "local job = redis.call('lpop', ARGV[1]) redis.call('rpush', ARGV[2], job) return job";
 
-fn key_on(cluster: &Cluster, node: usize, prefix: &str) -> String {
+pub(super) fn key_on(cluster: &Cluster, node: usize, prefix: &str) -> String {
     cluster.find_key(prefix, |key| cluster.primary_of(key) == Some(node))
 }
 
 /// Fills a list with the numbers from 0 on.
-async fn fill(client: &mut Client, key: &str, len: usize) {
+pub(super) async fn fill(client: &mut Client, key: &str, len: usize) {
     let numbers: Vec<String> = (0..len).map(|number| number.to_string()).collect();
     let words: Vec<&str> = ["RPUSH", key].into_iter().chain(numbers.iter().map(String::as_str)).collect();
     assert_eq!(client.call(&words).await, len as i64);
@@ -200,6 +200,99 @@ fn contenders_for_the_same_keys_do_not_restart_each_other_for_ever() {
         assert_eq!(client.call(&["LLEN", &done]).await, 240);
         let each = (forwarded() - before) / 240;
         assert!(each < 60, "{each} requests between nodes for each transaction");
+    });
+}
+
+#[test]
+fn a_script_that_is_refused_a_second_key_of_its_own_node_waits_for_it() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &["--threads", "1"]).await;
+        let mut keys = cluster.key_of_each_shard("key");
+        keys.retain(|key| cluster.primary_of(key) == Some(COORDINATOR));
+        keys.sort_by_key(|key| cluster.shard_of(key));
+        let [remote, stalled] = [OWNER, OTHER].map(|node| key_on(&cluster, node, "remote"));
+        let script = "for _, key in ipairs(ARGV) do redis.call('incr', key) end return 1";
+        let mut clients = Vec::new();
+        for node in [OWNER, OTHER] {
+            cluster.occupy_thread(node, "loop-0");
+        }
+        // The youngest script is first refused the lower shard's key, and then the other one.
+        for [first, second] in [[&keys[0], &remote], [&keys[1], &stalled], [&keys[0], &keys[1]]] {
+            let mut client = cluster.connect(COORDINATOR).await;
+            client.send(&["EVAL", script, "0", first, second]).await.unwrap();
+            clients.push(client);
+            sim::sleep(20).await;
+        }
+        cluster.resume(OWNER);
+        sim::sleep(100).await;
+        cluster.resume(OTHER);
+        for client in &mut clients {
+            assert_eq!(client.receive().await.unwrap(), 1);
+        }
+        assert_eq!(clients[0].call(&["GET", &keys[1]]).await, "2");
+    });
+}
+
+#[test]
+fn flushall_is_not_starved_by_overlapping_scripts() {
+    let transaction: [&[&str]; 3] = [&["MULTI"], &["FLUSHALL"], &["EXEC"]];
+    for commands in [&transaction[1..2], &transaction[..]] {
+        sim::run(1, async move || {
+            let cluster = Cluster::of(3, &["--shards", "4"]).await;
+            let is_done = std::cell::Cell::new(false);
+            let work = async |number: usize| {
+                let mut client = cluster.connect(number % 3).await;
+                let keys = cluster.key_of_each_shard(&format!("own{number}"));
+                let script = "for _, key in ipairs(ARGV) do redis.call('incr', key) end return 1";
+                let words: Vec<&str> =
+                    ["EVAL", script, "0"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+                sim::sleep(number as u64).await;
+                while !is_done.get() {
+                    assert_eq!(client.call(&words).await, 1);
+                }
+            };
+            let flush = async {
+                let mut client = cluster.connect(COORDINATOR).await;
+                client.call(&["SET", "old", "1"]).await;
+                sim::sleep(30).await;
+                client.send_all(commands).await.unwrap();
+                for _ in commands {
+                    assert!(!client.receive().await.unwrap().is_error(""));
+                }
+                is_done.set(true);
+                assert_eq!(client.call(&["EXISTS", "old"]).await, 0);
+            };
+            tokio::join!(work(0), work(1), work(2), work(3), work(4), work(5), work(6), work(7), flush);
+        });
+    }
+}
+
+#[test]
+fn clients_of_one_loop_that_block_in_blmove_are_served_in_order() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &["--threads", "1"]).await;
+        let (queue, done) = (key_on(&cluster, OWNER, "queue"), key_on(&cluster, OTHER, "done"));
+        let mut clients = Vec::new();
+        for timeout in ["0.1", "0", "0", "0.1", "0", "0", "0", "0"] {
+            let mut client = cluster.connect(COORDINATOR).await;
+            client.send(&["BLMOVE", &queue, &done, "LEFT", "RIGHT", timeout]).await.unwrap();
+            clients.push(client);
+            sim::sleep(10).await;
+        }
+        assert_eq!(
+            cluster.state(OWNER).unwrap().parked.load(Ordering::Relaxed),
+            1,
+            "only the first one watches"
+        );
+        for mut timed_out in [clients.remove(3), clients.remove(0)] {
+            assert_eq!(timed_out.receive().await.unwrap(), Value::Nil);
+        }
+        drop(clients.remove(0));
+        sim::sleep(50).await;
+        fill(&mut cluster.connect(OWNER).await, &queue, clients.len()).await;
+        for (job, client) in clients.iter_mut().enumerate() {
+            assert_eq!(client.receive().await.unwrap().text(), Some(job.to_string().as_str()));
+        }
     });
 }
 

@@ -13,6 +13,7 @@ mod messages;
 mod names;
 mod order;
 mod replacement;
+mod script_groups;
 mod stops;
 mod transactions;
 mod wait;

@@ -39,7 +39,7 @@ pub(super) async fn run(run: &Run) {
     clients(run, 4, async |connection| {
         while connection.proceeds().await {
             let (from, to) = (connection.pick(&lists), connection.pick(&lists));
-            let (other, kind) = (connection.pick(&lists), connection.random.u8(..7));
+            let (other, kind) = (connection.pick(&lists), connection.random.u8(..8));
             let commands = match kind {
                 0 => vec![audit()],
                 1 => vec![command(&["LMOVE", from, to, "LEFT", "RIGHT"])],
@@ -50,6 +50,9 @@ pub(super) async fn run(run: &Run) {
                     command(&["EVAL", MOVE, "1", to, other]),
                     command(&["EXEC"]),
                 ],
+                4 => [(from, to), (to, other), (other, from)]
+                    .map(|(from, to)| command(&["EVAL", MOVE, "1", from, to]))
+                    .into(),
                 _ => vec![command(&["EVAL", MOVE, "1", from, to])],
             };
             let operation = connection.pipeline(commands).await.pop().expect("a command was sent");

@@ -1,0 +1,125 @@
+//! Blocks a request that has found no data, and removes it again if it is cancelled or its shards move.
+
+use std::sync::{Arc, MutexGuard, atomic::Ordering};
+
+use ringfort_cluster::{Epoch, ShardId};
+use ringfort_protocol::OwnedArgs;
+
+use super::{Waiter, registry::Home};
+use crate::{
+    commands::CommandError,
+    router::{PendingId, Request, Router, routing::State},
+    store::Shard,
+};
+
+/// Requests of one event loop that may wait for data.
+const BLOCKED_LIMIT: usize = 100_000;
+
+/// Bytes that the blocked requests of one event loop may use.
+const BLOCKED_BYTES_LIMIT: usize = 256 << 20;
+
+impl Router {
+    /// Blocks a request on its keys. Fails if the event loop has too many blocked requests.
+    ///
+    /// `shards` must have stayed locked since the request found no data. `lasting` replaces its arguments for later runs.
+    /// At `retry_at`, in Unix milliseconds, the request runs again even if no key has changed.
+    pub(in crate::router) fn block(
+        &mut self,
+        id: PendingId,
+        request: &Request<'_>,
+        lasting: Option<&OwnedArgs>,
+        retry_at: Option<u64>,
+        shards: &mut [MutexGuard<'_, Shard>],
+    ) -> Result<(), CommandError> {
+        let Some(pending) = self.pending.get_mut(id) else { return Ok(()) };
+        let owned = Arc::make_mut(&mut pending.request);
+        owned.waited = true;
+        if let Some(lasting) = lasting {
+            owned.args = lasting.clone();
+        }
+        let (reply_to, arrival) = (pending.reply_to, pending.arrival);
+        let waiter = Arc::new(Waiter::new(
+            self.shared.registry().next_id(arrival.since()),
+            Home { event_loop: self.index, pending: id },
+            Arc::clone(&pending.request),
+            shards.iter().map(|shard| (shard.core.id, shard.core.epoch)).collect(),
+            pending.needed_permit().cloned(),
+            retry_at,
+        ));
+        let (blocked, blocked_bytes) = self.pending.blocked();
+        let has_room = blocked < BLOCKED_LIMIT && blocked_bytes + waiter.bytes() <= BLOCKED_BYTES_LIMIT;
+        let Some(blocking) = waiter.blocking().filter(|_| has_room) else {
+            return Err(CommandError::other("ERR too many clients wait for data"));
+        };
+        for key in waiter.keys(&self.node.store) {
+            let shard = self.node.store.shard_of(key.slot);
+            if let Some(shard) = shards.iter_mut().find(|locked| locked.core.id == shard) {
+                shard.core.wait_for(request.db, key, blocking.kind, waiter.id());
+            }
+        }
+        self.shared.registry().insert(Arc::clone(&waiter));
+        self.node.parked.fetch_add(1, Ordering::Relaxed);
+        if retry_at.is_some() {
+            self.waiters.add_timed(&waiter);
+        }
+        self.set_state(id, State::Blocked(waiter));
+        self.notify_waiting(reply_to, true, lasting.map(OwnedArgs::as_args));
+        Ok(())
+    }
+
+    /// Runs a blocked request again at the next [`Router::serve_postponed`], even if its keys have not changed.
+    pub(in crate::router) fn recheck_blocked(&mut self, id: PendingId) {
+        if let Some(State::Blocked(waiter)) = self.pending.get(id).map(|pending| pending.state()) {
+            self.waiters.postpone_keys_of(waiter, &self.node.store);
+        }
+    }
+
+    /// Removes a waiter, so that it will not be served. Returns `false` if it has been served or removed already.
+    pub(in crate::router) fn remove_waiter(&mut self, waiter: &Waiter) -> bool {
+        let Some(claim) = waiter.claim() else { return false };
+        claim.finish();
+        self.unregister_waiter(waiter);
+        true
+    }
+
+    /// Removes a finished waiter from the registry and from the queues of its keys. No shard may be locked.
+    pub(super) fn unregister_waiter(&self, waiter: &Waiter) {
+        self.shared.registry().remove(waiter.id());
+        self.node.parked.fetch_sub(1, Ordering::Relaxed);
+        for key in waiter.keys(&self.node.store) {
+            let shard = self.node.store.shard_of(key.slot);
+            self.node.store.lock(shard).core.stop_waiting(waiter.db(), key, waiter.id());
+        }
+    }
+
+    /// Routes blocked requests again if one of their shards has left this node or has a new epoch.
+    pub(in crate::router) fn reroute_blocked(&mut self) {
+        if self.pending.blocked().0 == 0 {
+            return;
+        }
+        let is_unchanged = |(shard, epoch): &(ShardId, Epoch)| {
+            self.is_here(*shard) && self.routes.topology().shard(*shard).epoch == *epoch
+        };
+        let has_moved = |waiter: &&Arc<Waiter>| !waiter.shards().iter().all(is_unchanged);
+        let blocked = self.pending.iter().filter_map(|(_, pending)| match pending.state() {
+            State::Blocked(waiter) => Some(waiter),
+            _ => None,
+        });
+        let moved: Vec<Arc<Waiter>> = blocked.filter(has_moved).cloned().collect();
+        for waiter in moved {
+            if self.remove_waiter(&waiter) {
+                self.hold(waiter.home().pending);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+impl Router {
+    /// The number of waiters on all event loops of this node.
+    pub(in crate::router) fn count_waiters(&self) -> usize {
+        let all = self.shared.registry().len();
+        assert_eq!(self.node.parked.load(Ordering::Relaxed), all);
+        all
+    }
+}

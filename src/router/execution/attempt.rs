@@ -1,0 +1,202 @@
+//! One run of a script, or of a transaction with scripts, in place under the locks of its shards.
+//!
+//! Only running a script shows which keys it needs and how long it takes, so it may have to restart elsewhere. Each locked
+//! shard therefore has a [`Checkpoint`]. If the run is aborted, the shards are rewound before they are unlocked, and its
+//! invalidations are dropped. Only a flush or `SWAPDB` cannot be undone. These run on a worker, which has all shards and no
+//! time limit, and make the run *final*.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ringfort_cluster::ShardId;
+use smallvec::SmallVec;
+
+use super::{
+    shards::{Guards, LogGroups},
+    workers::Run,
+};
+use crate::{
+    commands::CommandError,
+    node::Node,
+    pubsub::Change,
+    router::Router,
+    store::{Checkpoint, Role},
+};
+
+/// The error for [`AbortReason::TooLate`].
+pub(super) const TOO_LATE: CommandError = CommandError::other(
+    "ERR The script cannot restart after FLUSHALL, FLUSHDB or SWAPDB; what it has written stays",
+);
+
+/// A run that may have to restart. [`Router::end_attempt`] must end it before its shards are unlocked.
+#[derive(Debug)]
+pub(in crate::router) struct Attempt {
+    groups: LogGroups,
+    undo: Undo,
+    /// The changed keys, in the order of their first change, if any client tracks keys.
+    invalidations: Vec<Change>,
+    /// The members of `invalidations`, so that a key that changes often is kept once.
+    invalidated: BTreeSet<(Box<[u8]>, Option<u64>)>,
+    /// The handle by which a run on a worker is killed; `None` on an event loop.
+    running: Option<Arc<Run>>,
+    /// Whether the run needs more shards than those of its declared keys.
+    has_grown: bool,
+    /// Why the run is aborted, if it is.
+    why: Option<AbortReason>,
+}
+
+/// Whether the changes of a run can be undone.
+#[derive(Debug)]
+enum Undo {
+    /// They can. Each locked shard has a checkpoint, in ascending order of the shards.
+    Possible(SmallVec<[Checkpoint; 1]>),
+    /// The run has flushed or swapped databases.
+    Final,
+}
+
+/// Why a run is aborted.
+#[derive(Debug)]
+pub(in crate::router) enum AbortReason {
+    /// The run also needs these shards of this node.
+    Needs(Vec<ShardId>),
+    /// The run needs keys that it cannot change in place.
+    Elsewhere,
+    /// The run would have to restart, but is final.
+    TooLate,
+    /// This node does not have the script.
+    Unknown,
+    /// A transaction holds a key that the run needs.
+    Held,
+    /// The run has to move to a worker.
+    Long,
+    /// The run ends with this error.
+    Refused(CommandError),
+}
+
+impl Attempt {
+    /// Starts a run on an event loop. `has_grown` is set if an earlier run has added shards to those of the declared keys.
+    pub(super) fn on_loop(guards: &mut Guards<'_>, groups: LogGroups, has_grown: bool) -> Box<Self> {
+        Box::new(Self { has_grown, ..Self::new(guards, groups) })
+    }
+
+    /// Starts a run on a worker.
+    pub(super) fn on_worker(guards: &mut Guards<'_>, groups: LogGroups, run: Arc<Run>) -> Box<Self> {
+        Box::new(Self { running: Some(run), ..Self::new(guards, groups) })
+    }
+
+    #[inline]
+    fn new(guards: &mut Guards<'_>, groups: LogGroups) -> Self {
+        Self {
+            groups,
+            undo: Undo::Possible(guards.iter_mut().map(|guard| guard.checkpoint()).collect()),
+            invalidations: Vec::new(),
+            invalidated: BTreeSet::new(),
+            running: None,
+            has_grown: false,
+            why: None,
+        }
+    }
+
+    /// Aborts the run. If it is aborted already, the first reason stays.
+    pub(in crate::router) fn abort(&mut self, reason: AbortReason) {
+        self.why.get_or_insert(reason);
+    }
+
+    /// Whether the run is aborted, so that no further command may run.
+    pub(in crate::router) fn is_aborted(&self) -> bool {
+        self.why.is_some()
+    }
+
+    /// Whether the run needs more shards than those of its declared keys.
+    pub(in crate::router) fn has_grown(&self) -> bool {
+        self.has_grown
+    }
+
+    /// The handle by which a run on a worker is killed; `None` on an event loop.
+    pub(in crate::router) fn worker_run(&self) -> Option<&Run> {
+        self.running.as_deref()
+    }
+
+    /// Whether the run is on an event loop, so that it can restart on a worker.
+    pub(in crate::router) fn can_move(&self) -> bool {
+        self.running.is_none()
+    }
+
+    /// Prepares for a command that cannot be undone. On an event loop, aborts the run instead and returns `false`.
+    pub(super) fn make_final(&mut self, guards: &mut Guards<'_>) -> bool {
+        let Some(run) = self.worker_run() else {
+            self.abort(AbortReason::Long);
+            return false;
+        };
+        run.make_final();
+        self.undo = Undo::Final;
+        guards.iter_mut().for_each(|guard| guard.keep_changes());
+        true
+    }
+
+    /// Holds invalidations back until the run has finished.
+    pub(super) fn defer_invalidations(&mut self, changes: impl Iterator<Item = Change>) {
+        let is_new = |change: &Change| self.invalidated.insert((change.key.clone(), change.writer));
+        self.invalidations.extend(changes.filter(is_new));
+    }
+
+    /// Adds a shard to the run. Returns `false` if that is not possible without waiting.
+    fn try_add_shard<'g>(&mut self, node: &'g Node, guards: &mut Guards<'g>, id: ShardId) -> bool {
+        // A worker has only the shards that were lent to it.
+        let (Undo::Possible(checkpoints), None) = (&mut self.undo, &self.running) else { return false };
+        // This lock is taken out of order, so waiting for it could deadlock.
+        let Some(mut guard) = node.store.try_lock(id).filter(|guard| guard.core.role == Role::Primary) else {
+            return false;
+        };
+        let index = guards.partition_point(|guard| guard.core.id < id);
+        self.groups.insert(index, &mut guard);
+        checkpoints.insert(index, guard.checkpoint());
+        guards.insert(index, guard);
+        self.has_grown = true;
+        true
+    }
+
+    /// Keeps the changes of the run, or undoes them if it is aborted and not final. Moves its log groups to `groups`.
+    /// Returns why it was aborted, and the invalidations for the changes that stay.
+    fn finish(self, guards: &mut Guards<'_>, groups: &mut LogGroups) -> (Option<AbortReason>, Vec<Change>) {
+        *groups = self.groups;
+        let aborted = match (self.why, self.undo) {
+            (Some(reason), Undo::Possible(checkpoints)) => {
+                debug_assert_eq!(guards.len(), checkpoints.len(), "each locked shard has a checkpoint");
+                guards.iter_mut().zip(checkpoints).for_each(|(guard, checkpoint)| guard.rewind(checkpoint));
+                return (Some(reason), Vec::new());
+            }
+            (aborted @ (None | Some(AbortReason::Refused(_))), _) => aborted,
+            (Some(_), Undo::Final) => Some(AbortReason::TooLate),
+        };
+        guards.iter_mut().for_each(|guard| guard.keep_changes());
+        (aborted, self.invalidations)
+    }
+}
+
+impl Router {
+    /// Locks one more shard for the current run. Returns `false` if that is not possible without waiting.
+    pub(in crate::router) fn try_lock_shard<'g>(
+        &mut self,
+        node: &'g Node,
+        guards: &mut Guards<'g>,
+        id: ShardId,
+    ) -> bool {
+        self.execution.attempt_mut().is_some_and(|attempt| attempt.try_add_shard(node, guards, id))
+    }
+
+    /// Ends the current attempt, if there is one, and moves its log groups back to `groups`. Returns why it was aborted.
+    #[inline]
+    pub(super) fn end_attempt(
+        &mut self,
+        guards: &mut Guards<'_>,
+        groups: &mut LogGroups,
+    ) -> Option<AbortReason> {
+        let (aborted, invalidations) = self.execution.attempt.take()?.finish(guards, groups);
+        if !invalidations.is_empty() {
+            self.invalidate(invalidations.into_iter());
+        }
+        // Changes that were undone must not be reported.
+        guards.iter_mut().for_each(|guard| guard.core.touched.get_mut().clear());
+        aborted
+    }
+}

@@ -1,0 +1,85 @@
+//! Holds writes back while the replicas of their shards lag: see [`throttle`](crate::store::throttle).
+//!
+//! A throttled write waits like one whose shard has no primary, but without a time limit. The window of its connection
+//! bounds its memory, and stops reading from the client.
+
+use crate::{
+    commands::{
+        Run,
+        transactions::shard::{MessageKind, read_prepare, shard_of},
+    },
+    router::{PendingId, Request, Router, ShardIds},
+    store::{Key, throttle::Priority},
+};
+
+impl Router {
+    /// Whether a write of these keys has to wait. `id` is its entry in the pending table, if it has one.
+    #[inline]
+    pub(super) fn must_wait_for_replicas(&self, keys: &[Key<'_>], id: Option<PendingId>) -> bool {
+        self.node.store.throttles.may_apply() && !self.is_admitted(keys, id)
+    }
+
+    /// Whether a request of any kind has to wait. `MULTI` is checked when its commands are parsed.
+    #[inline]
+    pub(super) fn is_throttled(
+        &self,
+        request: &Request<'_>,
+        keys: &[Key<'_>],
+        id: Option<PendingId>,
+    ) -> bool {
+        let store = &self.node.store;
+        if !store.throttles.may_apply() {
+            return false;
+        }
+        match request.command.run {
+            // Blocking commands move only data that other writes have added, and must not time out while there is data.
+            Run::Data(_) | Run::External(_) | Run::Script(_) if request.command.may_write() => {
+                !self.is_admitted(keys, id)
+            }
+            Run::InShard(MessageKind::Prepare) => {
+                let shard = shard_of(request.args, store.shards());
+                !store.throttles.admit(shard.as_slice(), Priority::High, self.now.boot)
+                    && read_prepare(request.args).is_some_and(|(_, terms, _)| !terms.only_reads)
+            }
+            Run::InShard(MessageKind::Stage) => {
+                let shard = shard_of(request.args, store.shards());
+                !store.throttles.admit(shard.as_slice(), Priority::High, self.now.boot)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the throttles admit a write, whose priority is its time of arrival.
+    #[cold]
+    fn is_admitted(&self, keys: &[Key<'_>], id: Option<PendingId>) -> bool {
+        let pending = id.and_then(|id| self.pending.get(id));
+        let arrival = pending.map_or(self.now.boot.cast_signed(), |pending| pending.arrival.since());
+        self.node.store.throttles.admit(
+            &self.shards_to_write(keys),
+            Priority::Arrival(arrival),
+            self.now.boot,
+        )
+    }
+
+    /// The shards of these keys. A script without keys may write to any shard of this node.
+    fn shards_to_write(&self, keys: &[Key<'_>]) -> ShardIds {
+        let store = &self.node.store;
+        match keys {
+            [] => self.local_shard_ids().collect(),
+            keys => keys.iter().map(|key| store.shard_of(key.slot)).collect(),
+        }
+    }
+
+    /// Whether a request waits for shards of this node that are under backpressure, directly or behind an earlier write.
+    pub(in crate::router) fn is_under_backpressure(&self, id: PendingId) -> bool {
+        let throttles = &self.node.store.throttles;
+        let Some(pending) = self.pending.get(id).filter(|_| throttles.may_apply()) else { return false };
+        let request = pending.request.as_request();
+        let keys = self.keys(request.command, request.args);
+        if keys.is_empty() && !matches!(request.command.run, Run::Script(_)) {
+            return false;
+        }
+        let shards = self.shards_to_write(&keys);
+        shards.iter().all(|id| self.is_here(*id)) && throttles.are_active(&shards, self.now.boot)
+    }
+}

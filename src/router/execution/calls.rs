@@ -1,0 +1,220 @@
+//! Runs the commands of a transaction or a script on shards that the caller has locked.
+
+use ringfort_cluster::SLOTS;
+
+use super::{Guards, Outcome, RunContext, attempt::Attempt, context::run_bounded};
+use crate::{
+    commands::{
+        Cx, Flags, Reply, Run, Spread,
+        error::is_error,
+        events::{Changes, take_changes},
+        generic::scan::{Found, Scan},
+        transactions::request::{Call, Holds, Transaction},
+    },
+    node::Node,
+    router::{LogPositions, Request, Router},
+    store::{Db, Key, Locked, Point, Shard},
+    telemetry::commandlog::{Kind, kept},
+};
+
+/// The keys that one command or condition accesses.
+struct KeyAccess<'a> {
+    db: u8,
+    keys: &'a [Key<'a>],
+    /// The access does not count as a use of the keys.
+    silent: bool,
+}
+
+impl Router {
+    /// Runs the commands of a transaction if all its conditions hold. Stops when a command aborts the run.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the locks, the context and the output are separate borrows"
+    )]
+    pub(super) fn run_all<'g>(
+        &mut self,
+        node: &'g Node,
+        guards: &mut Guards<'g>,
+        request: &Request<'_>,
+        transaction: &Transaction<'_>,
+        keys: &[Key<'_>],
+        context: &mut RunContext,
+        out: &mut Reply,
+    ) {
+        if self.broken_condition(node, guards, transaction, keys, context).is_some() {
+            return out.null_array();
+        }
+        if matches!(request.command.run, Run::Atomic) {
+            out.array(transaction.calls.len());
+        }
+        let mut keys = keys.get(transaction.conditions.len()..).unwrap_or_default();
+        for call in &transaction.calls {
+            let count = call.command.only_key().map_or_else(|| call.command.names(call.args).count(), |_| 1);
+            let (own, others) = keys.split_at(count.min(keys.len()));
+            keys = others;
+            self.run_call(node, guards, call, own, request, context, out);
+            if self.execution.attempt().is_some_and(Attempt::is_aborted) {
+                return;
+            }
+        }
+    }
+
+    /// The first condition of a transaction that does not hold. `keys` are the keys of its request.
+    pub(in crate::router) fn broken_condition(
+        &mut self,
+        node: &Node,
+        guards: &mut Guards<'_>,
+        transaction: &Transaction<'_>,
+        keys: &[Key<'_>],
+        context: &mut RunContext,
+    ) -> Option<Holds> {
+        let mut conditions = keys.iter().zip(&transaction.conditions);
+        let broken = conditions.find(|(key, (db, holds))| {
+            let access = KeyAccess { db: *db, keys: &[**key], silent: true };
+            !self.with_locked(node, guards, access, context, &mut Reply::default(), |cx| holds.is_true(cx))
+        });
+        broken.map(|(_, (_, holds))| *holds)
+    }
+
+    /// Runs one command of a transaction or a script on its `keys`, and records it in the statistics.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the locks, the context and the output are separate borrows"
+    )]
+    pub(in crate::router) fn run_call<'g>(
+        &mut self,
+        node: &'g Node,
+        guards: &mut Guards<'g>,
+        call: &Call<'_>,
+        keys: &[Key<'_>],
+        request: &Request<'_>,
+        context: &mut RunContext,
+        out: &mut Reply,
+    ) {
+        let mark = out.mark();
+        let began = context.reached.unwrap_or_else(|| self.meter.stopwatch.now(&*node.clock));
+        let Call { command, args, .. } = *call;
+        self.run_uncounted(node, guards, call, keys, request, context, out);
+        let ended = self.meter.stopwatch.now(&*node.clock);
+        context.reached = Some(ended);
+        let nanos = ended.saturating_sub(began);
+        // The session of the client counts the call and the error of a script that is not part of a transaction.
+        let is_lone_script = matches!((request.command.run, command.run), (Run::Script(_), Run::Script(_)));
+        if !is_lone_script {
+            self.meter.tally.call(command.number, nanos);
+        } else if self.execution.attempt().and_then(Attempt::worker_run).is_some() {
+            self.meter.tally.add_time(command.number, nanos);
+        }
+        self.note_time(command, nanos);
+        if !command.flags.has(Flags::SKIP_SLOWLOG) && self.settings.stands_out(Kind::Slow, nanos / 1_000) {
+            self.note_command(Kind::Slow, nanos / 1_000, kept(args), String::new(), String::new());
+        }
+        if is_lone_script || !is_error(out.since(mark)) {
+            return;
+        }
+        if self.execution.attempt().is_some() {
+            self.deferred.failures.add(Some(Outcome::failed(command)), out.since(mark));
+        } else {
+            self.note_error(Some(command), out.since(mark));
+        }
+    }
+
+    /// Runs one command, or one effect of a command, without recording its call and its duration.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the locks, the context and the output are separate borrows"
+    )]
+    pub(in crate::router) fn run_uncounted<'g>(
+        &mut self,
+        node: &'g Node,
+        guards: &mut Guards<'g>,
+        call: &Call<'_>,
+        keys: &[Key<'_>],
+        request: &Request<'_>,
+        context: &mut RunContext,
+        out: &mut Reply,
+    ) {
+        let Call { command, args, db } = *call;
+        if let Some(attempt) = self.execution.attempt_mut()
+            && command.flags.has(Flags::WRITE)
+            && call.is_of_all()
+            && !attempt.make_final(guards)
+        {
+            return;
+        }
+        match command.run {
+            Run::Script(_) => self.run_script(node, guards, call, request, context, out),
+            Run::EachShard(handler) => {
+                let view = Request { command, args, db, ..*request };
+                self.run_each(handler, &view, guards, out, &mut LogPositions::new());
+            }
+            _ if command.spread == Spread::Cursor => self.scan_locked(guards, call, out),
+            _ => {
+                if let Some(handler) = command.run.handler() {
+                    let access = KeyAccess { db, keys, silent: request.silent };
+                    self.with_locked(node, guards, access, context, out, |cx| {
+                        run_bounded(node, command, handler, cx, args);
+                    });
+                    let mut changes = Changes::new();
+                    guards.iter_mut().for_each(|guard| changes.extend(take_changes(guard)));
+                    let command = (!context.are_effects).then_some((command, args));
+                    self.publish_changes(command, &changes);
+                }
+            }
+        }
+    }
+
+    /// Calls `work` with a handler context for one database of the locked shards.
+    fn with_locked<R>(
+        &mut self,
+        node: &Node,
+        guards: &mut Guards<'_>,
+        KeyAccess { db, keys, silent }: KeyAccess<'_>,
+        context: &mut RunContext,
+        out: &mut Reply,
+        work: impl FnOnce(&mut Cx<'_>) -> R,
+    ) -> R {
+        let (random, access) = (context.dice.roll(), self.access(silent));
+        let Self { settings, meter, .. } = self;
+        let (mut one, mut several);
+        let shards: &mut [&mut Shard] = match &mut guards[..] {
+            [guard] => {
+                one = [&mut **guard];
+                &mut one
+            }
+            guards => {
+                several = guards.iter_mut().map(|guard| &mut **guard).collect::<Vec<_>>();
+                &mut several
+            }
+        };
+        let locked = Locked::new(shards, node.store.slots_per_shard());
+        let db = Db::new(locked, db, context.now, access);
+        let mut cx = Cx { db, keys, out, random, limits: &settings.limits, waited: false };
+        let result = work(&mut cx);
+        if !context.are_effects {
+            meter.lookups.add(cx.db.lookups());
+        }
+        result
+    }
+
+    /// Runs one step of `SCAN` over the locked shards.
+    fn scan_locked(&self, guards: &Guards<'_>, call: &Call<'_>, out: &mut Reply) {
+        let scan = match Scan::parse(call.args) {
+            Ok(scan) => scan,
+            Err(error) => return out.error(&error),
+        };
+        let (mut found, mut next) = (Found::new(scan.count()), scan.from);
+        let first = self.node.store.shard_of(next.slot);
+        for shard in guards.iter().filter(|shard| shard.core.id >= first) {
+            next = next.max(Point { slot: shard.slots().start, hash: 0 });
+            next = scan.visit(shard, call.db, self.now.wall, next, &mut found);
+            if found.left == 0 {
+                break;
+            }
+        }
+        if found.left > 0 {
+            next = Point { slot: SLOTS, hash: 0 };
+        }
+        found.reply(next, out);
+    }
+}

@@ -1,0 +1,151 @@
+//! Reports changed and missed keys: as keyspace events to subscribers, and as invalidations to clients that cache.
+
+use ringfort_cluster::Topology;
+use ringfort_protocol::Args;
+
+use crate::{
+    commands::{
+        Command,
+        events::{Changes, Event, announcements, events},
+        pubsub::{Message, Source},
+    },
+    pubsub::{Change, Classes, Kind},
+    router::Router,
+    store::feed::By,
+};
+
+/// The most bytes of changed keys that a router collects before it announces them.
+const UNANNOUNCED_LIMIT: usize = 256 << 10;
+
+/// Changed keys that are not announced yet. They are collected so that a command, a transaction or a script causes one
+/// broadcast invalidation for each prefix.
+#[derive(Debug, Default)]
+pub(super) struct Unannounced {
+    changes: Vec<Change>,
+    bytes: usize,
+}
+
+impl Unannounced {
+    /// Collects changes, and returns those that were added.
+    fn add(&mut self, changes: impl Iterator<Item = Change>) -> &[Change] {
+        let first = self.changes.len();
+        self.changes.extend(changes.inspect(|change| self.bytes += size_of::<Change>() + change.key.len()));
+        &self.changes[first..]
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes > UNANNOUNCED_LIMIT
+    }
+
+    /// Takes the collected changes, if there are any.
+    #[inline]
+    fn poll_changes(&mut self) -> Option<Vec<Change>> {
+        (!self.changes.is_empty()).then(|| std::mem::take(self).changes)
+    }
+}
+
+impl Router {
+    /// Publishes the invalidations and keyspace events for the changes of `command`. Without a command, the server has made
+    /// the changes itself, as in expiry and eviction.
+    pub(in crate::router) fn publish_changes(
+        &mut self,
+        command: Option<(&Command, Args<'_>)>,
+        changes: &Changes,
+    ) {
+        if self.node.pubsub.any_tracks() {
+            let writer = self.execution.client.writer();
+            let changed = changes.iter().filter(|(touched, _)| touched.by != By::Miss).map(|(touched, _)| {
+                // A key that expires during a command is not that command's change.
+                let writer = writer.filter(|_| matches!(touched.by, By::Command | By::Event(_)));
+                Change { key: touched.name[..].into(), writer }
+            });
+            match self.execution.attempt_mut() {
+                Some(attempt) => attempt.defer_invalidations(changed),
+                None => self.invalidate(changed),
+            }
+        }
+        if !self.settings.events.any() {
+            return;
+        }
+        for (touched, event) in events(command, changes) {
+            self.publish_event(touched.db, &touched.name, event);
+        }
+    }
+
+    /// Invalidates keys for the clients that have read them, and collects them for [`Self::announce_changes`].
+    pub(super) fn invalidate(&mut self, changes: impl Iterator<Item = Change>) {
+        let (bound, now) = (self.settings.output_limits.messages(), self.now.boot);
+        let added = self.execution.unannounced.add(changes);
+        self.node.pubsub.invalidate_reads(added, bound, now);
+        if self.execution.unannounced.is_full() {
+            self.announce_changes();
+        }
+    }
+
+    /// Announces the collected changes to clients in broadcast mode and to other nodes. Call it before replies are sent.
+    #[inline]
+    pub fn announce_changes(&mut self) {
+        if let Some(changes) = self.execution.unannounced.poll_changes() {
+            self.node.pubsub.announce(&changes, self.settings.output_limits.messages(), self.now.boot);
+        }
+    }
+
+    /// Invalidates caches that depend on shards which this node served in the topology `before`, and serves no longer.
+    pub(in crate::router) fn invalidate_moved(&self, before: &Topology) {
+        let me = Some(self.node.member());
+        let mut shards = before.shards.iter().zip(&self.routes.topology().shards);
+        if self.node.pubsub.any_tracks() && shards.any(|(old, new)| old.primary == me && new.primary != me) {
+            self.node.pubsub.keys_moved_away(self.settings.output_limits.messages(), self.now.boot);
+        }
+    }
+
+    /// Publishes one keyspace event.
+    fn publish_event(&mut self, db: u8, key: &[u8], event: Event) {
+        let messages = messages_from(self.settings.events, db, key, event, || Source::OwnKey);
+        if self.execution.attempt().is_some() {
+            // The script may have to restart.
+            self.deferred.messages.extend(messages);
+        } else {
+            self.publish_messages(messages);
+        }
+    }
+
+    /// Records the keys that a tracking client reads, so that it gets their invalidations.
+    pub fn note_reads<'k>(&self, client: u64, keys: impl Iterator<Item = &'k [u8]>) {
+        let when = (self.settings.output_limits.messages(), self.now.boot);
+        self.node.pubsub.note_reads(client, keys, self.settings.tracking_table_max_keys, when);
+    }
+
+    /// Invalidates all keys, after a command that may have changed any of them.
+    pub(super) fn invalidate_all(&mut self) {
+        self.announce_changes();
+        if self.node.pubsub.any_tracks() {
+            self.node.pubsub.announce_all(self.settings.output_limits.messages(), self.now.boot);
+        }
+    }
+}
+
+/// The messages for a keyspace event. The key may belong to any node.
+pub(in crate::router) fn messages(
+    classes: Classes,
+    db: u8,
+    key: &[u8],
+    event: Event,
+) -> impl Iterator<Item = Message> {
+    messages_from(classes, db, key, event, || Source::Key(key.into()))
+}
+
+fn messages_from(
+    classes: Classes,
+    db: u8,
+    key: &[u8],
+    event: Event,
+    source: impl Fn() -> Source,
+) -> impl Iterator<Item = Message> {
+    announcements(classes, db, key, event).map(move |(channel, text)| Message {
+        kind: Kind::Channel,
+        channel,
+        text: bytes::Bytes::copy_from_slice(text),
+        source: source(),
+    })
+}

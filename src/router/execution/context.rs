@@ -1,0 +1,66 @@
+//! The inputs of a command handler besides its arguments: time, random numbers, access tracking and the reply limit.
+
+use ringfort_protocol::Args;
+
+use crate::{
+    commands::{Command, Cx, Done, Flags, Handler, dispatch},
+    env::random::Dice,
+    node::Node,
+    router::Router,
+    store::Access,
+};
+
+/// The context of the commands of one transaction or script. Time and seed are fixed, so that the commands have the same
+/// result if another node has to run them again.
+pub(in crate::router) struct RunContext {
+    /// The time, in Unix milliseconds.
+    pub(in crate::router) now: u64,
+    /// The seed for the random numbers of scripts.
+    pub(in crate::router) seed: u64,
+    /// The RNG for commands that choose at random.
+    pub(in crate::router) dice: Dice,
+    /// When the last command ended, by the router's stopwatch; `None` if other work has run since.
+    pub(in crate::router) reached: Option<u64>,
+    /// The commands are the effects of other commands, which are counted and reported elsewhere.
+    pub(in crate::router) are_effects: bool,
+}
+
+impl RunContext {
+    pub(in crate::router) fn new(now: u64, seed: u64) -> Self {
+        Self { now, seed, dice: Dice::new(seed), reached: None, are_effects: false }
+    }
+}
+
+impl Router {
+    /// How a command records its accesses to keys, for eviction. A `silent` command records none.
+    pub(in crate::router) fn access(&mut self, silent: bool) -> Access {
+        let lfu = self.settings.policy.is_lfu();
+        Access {
+            now: self.now.wall,
+            lfu,
+            log_factor: self.settings.lfu_log_factor,
+            decay_minutes: self.settings.lfu_decay_time,
+            turn: self.settings.policy.is_s3fifo().then(|| self.node.store.admission.now()),
+            dice: if lfu { self.rng.roll() as u32 } else { 0 },
+            silent,
+        }
+    }
+}
+
+/// Runs a handler. The reply of a read becomes an error before it takes more memory than the system can spare. The reply of
+/// a write is never cut short, because it may hold the only copy of the removed data.
+pub(super) fn run_bounded(
+    node: &Node,
+    command: &Command,
+    handler: Handler,
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+) -> Done {
+    if command.flags.has(Flags::WRITE) {
+        return dispatch::run(handler, cx, args);
+    }
+    let mark = cx.out.begin_bounded(node.memory.allowance().for_one_buffer());
+    let done = dispatch::run(handler, cx, args);
+    cx.out.end_bounded(mark);
+    done
+}

@@ -1,0 +1,49 @@
+//! The side effects that a run holds back until it can no longer restart.
+
+use std::mem;
+
+use super::Failures;
+use crate::{
+    commands::{Reply, pubsub::Message},
+    router::{Request, Router, TraceLevel, scripts::Recorder},
+};
+
+/// The deferred side effects of one run.
+#[derive(Default)]
+pub(in crate::router) struct Deferred {
+    /// Messages and keyspace events to publish.
+    pub(in crate::router) messages: Vec<Message>,
+    /// Errors to count.
+    pub(in crate::router) failures: Failures,
+    /// The commands that its scripts have run.
+    pub(in crate::router) recorder: Recorder,
+}
+
+impl Deferred {
+    pub(in crate::router) fn new(trace: TraceLevel) -> Self {
+        Self { recorder: Recorder::new(trace), ..Self::default() }
+    }
+
+    /// Attaches the trace, if one was recorded, to `out`, which must then hold only the reply of the run.
+    fn attach_trace(&mut self, out: &mut Reply) {
+        if self.recorder.is_on() {
+            let reply = mem::replace(out, Reply::new(out.resp)).into_bytes();
+            out.extend(mem::take(&mut self.recorder).attach(reply));
+        }
+    }
+}
+
+impl Router {
+    /// Starts a run. Drops the messages, errors and trace of an earlier one.
+    pub(in crate::router) fn begin_run(&mut self, request: &Request<'_>) {
+        self.deferred = Deferred::new(request.trace);
+    }
+
+    /// Applies the side effects of a run that has finished. If the run is traced, `out` must hold only its reply.
+    pub(super) fn finish_run(&mut self, out: &mut Reply) {
+        self.publish_deferred();
+        let failures = mem::take(&mut self.deferred.failures);
+        self.count_failures(failures);
+        self.deferred.attach_trace(out);
+    }
+}

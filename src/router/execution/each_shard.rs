@@ -1,0 +1,98 @@
+//! Commands without keys that run once for each shard, such as `DBSIZE` and `FLUSHALL`.
+
+use ringfort_cluster::ShardId;
+
+use super::{
+    Executed,
+    shards::{Guards, settle},
+};
+use crate::{
+    commands::{Cx, Done, Flags, Handler, Reply},
+    router::{
+        LogPositions, Request, Router,
+        scatter::{combine, gather_of},
+    },
+    store::{Db, Locked, Role},
+};
+
+impl Router {
+    /// The shards that this node serves according to the topology, in ascending order.
+    pub(super) fn local_shard_ids(&self) -> impl Iterator<Item = ShardId> {
+        (0..self.node.store.shards()).map(ShardId).filter(|id| self.is_here(*id))
+    }
+
+    /// Runs a command once for each of `shards`, which are in ascending order, and combines the replies. All shards are
+    /// locked together: either all are served, or nothing runs.
+    pub(super) fn execute_each(
+        &mut self,
+        handler: Handler,
+        request: &Request<'_>,
+        shards: &[ShardId],
+        out: &mut Reply,
+    ) -> Executed {
+        let node = self.node.clone();
+        let mut guards: Guards<'_> = shards.iter().map(|id| node.store.lock(*id)).collect();
+        let writes = request.command.flags.has(Flags::WRITE);
+        let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
+        if !is_served || self.fence.stops(&node, request.command) {
+            return Executed::NotServing;
+        }
+        if writes {
+            // Without a claim, overlapping transactions could keep some key held for ever.
+            if guards.iter().any(|shard| shard.core.is_any_held()) {
+                for shard in &mut guards {
+                    shard.locks_mut().claim_all(self.now.instant());
+                    node.store.in_transactions.add(shard.core.id);
+                }
+                return Executed::NotServing;
+            }
+            for shard in guards.iter_mut().filter(|shard| shard.core.transactions.is_some()) {
+                shard.locks_mut().drop_claim_on_all();
+            }
+        }
+        let mut written = LogPositions::new();
+        self.run_each(handler, request, &mut guards, out, &mut written);
+        drop(guards);
+        if writes {
+            self.invalidate_all();
+        }
+        Executed::Done(written)
+    }
+
+    /// Runs a command once for each locked shard, and combines the replies.
+    pub(super) fn run_each(
+        &mut self,
+        handler: Handler,
+        request: &Request<'_>,
+        guards: &mut Guards<'_>,
+        out: &mut Reply,
+        written: &mut LogPositions,
+    ) {
+        let (node, settings) = (self.node.clone(), self.settings.clone());
+        let (mut replies, mut weights) = (Vec::new(), Vec::new());
+        for guard in guards {
+            let before = guard.core.log.end();
+            let (random, access) = (self.rng.roll(), self.access(request.silent));
+            let slots = node.store.slots_per_shard();
+            let mut locked = [&mut **guard];
+            let db = Db::new(Locked::new(&mut locked, slots), request.db, self.now.wall, access);
+            let mut part = Reply::new(request.resp);
+            let (keys, limits) = (&[], &settings.limits);
+            let mut cx = Cx { db, keys, out: &mut part, random, limits, waited: false };
+            let result = handler(&mut cx, request.args);
+            self.meter.lookups.add(cx.db.lookups());
+            let done = match result {
+                Ok(done) => done,
+                Err(error) => return out.error(&error),
+            };
+            debug_assert!(done != Done::Changed, "a command without a key logs its own effects");
+            // A run that may restart is settled at its end: until then, its log may be truncated.
+            if self.execution.attempt().is_none() {
+                self.outbox.note_logged(settle(&node, guard, before, written, &mut self.waiters));
+            }
+            replies.push(part.into_bytes());
+            weights.push(guard.len(request.db));
+        }
+        combine(gather_of(request.command), &replies, &weights, out, self.rng.roll());
+    }
+}

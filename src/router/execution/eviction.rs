@@ -1,0 +1,237 @@
+//! Steps of eviction: for the limit of this node, and for the nodes that replicate its shards.
+//!
+//! A step usually ends after a few keys, so that no client waits long, and the event loop does the rest between requests.
+//! That is not enough when large values replace small ones. A step before a write therefore continues for as long as memory
+//! is above its [ceiling](Gauge::ceiling). No lock is held between two evictions.
+
+use ringfort_cluster::ShardId;
+
+use crate::{
+    commands::events::{Changes, take_changes},
+    env::random::Dice,
+    node::memory::{self, Gauge},
+    router::{Router, blocking::Ready},
+    store::{Eviction, Evictor, Policy, Rules, Store, quota::Quota},
+    telemetry::latency::Event,
+};
+
+/// The attempts to evict a key in a normal step, before a write or in the background.
+const ATTEMPTS_PER_STEP: usize = 32;
+
+/// The attempts for a replica's node in one background step. Writes do not share this work.
+const ATTEMPTS_FOR_REPLICA: usize = 128;
+
+/// Every write may evict this many keys, which is usually more than it adds.
+const EVICTIONS_PER_WRITE: usize = 2;
+
+/// If that is not enough, all writes of one turn together may evict this many more. Without such a limit, a long pipeline
+/// would keep other clients waiting.
+const EXTRA_EVICTIONS_PER_TURN: usize = 256;
+
+/// The most keys that one step evicts above a ceiling: a few MiB of small keys. The bounds above do not apply then.
+const EVICTIONS_LIMIT: usize = 64 << 10;
+
+/// A step ends after this many attempts in a row have found no key.
+const MISSES: usize = 32;
+
+/// The allocator's statistics are read at most once in this many evictions, because that costs as much as some tens of them.
+const EVICTIONS_PER_MEASUREMENT: usize = 256;
+
+/// The reason for a step of eviction for this node's own limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    /// The event loop evicts between requests.
+    Background,
+    /// A write needs room. The step continues for as long as memory is above the ceiling.
+    Write,
+}
+
+/// The eviction state of one event loop.
+#[derive(Debug, Default)]
+pub(super) struct Evicting {
+    evictor: Evictor,
+    /// The bytes that were assigned to this node, and are not evicted yet.
+    own_share: u64,
+    /// The keys that the writes of this turn have evicted beyond [`EVICTIONS_PER_WRITE`] each.
+    extra_in_turn: usize,
+    /// The keys and bytes that this loop has evicted since it last read the allocator's statistics.
+    unmeasured_keys: usize,
+    unmeasured_bytes: u64,
+    /// Whether a step has ended with a part of the share left, so that the loop has to continue in the background.
+    over_limit: bool,
+}
+
+impl Evicting {
+    pub(super) fn start_turn(&mut self) {
+        self.extra_in_turn = 0;
+    }
+
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.over_limit
+    }
+
+    /// The number of attempts that the next step may make while memory is below the ceiling.
+    fn attempts(&self, trigger: Trigger) -> usize {
+        match trigger {
+            Trigger::Background => ATTEMPTS_PER_STEP,
+            Trigger::Write => {
+                let spare = EXTRA_EVICTIONS_PER_TURN.saturating_sub(self.extra_in_turn);
+                ATTEMPTS_PER_STEP.min(EVICTIONS_PER_WRITE + spare)
+            }
+        }
+    }
+
+    /// Charges the evictions before one write to the turn.
+    fn charge_write(&mut self, evicted: usize) {
+        self.extra_in_turn += evicted.saturating_sub(EVICTIONS_PER_WRITE);
+    }
+
+    /// Gets a new share from `assign` if the last one is used up. Returns whether there is a share to evict.
+    fn renew_share(&mut self, assign: impl FnOnce() -> u64) -> bool {
+        if self.own_share == 0 {
+            self.own_share = assign();
+        }
+        self.own_share > 0
+    }
+
+    /// Tries to evict one key, and deducts it from the share. If no key may be evicted, the share is dropped.
+    fn evict_one(&mut self, store: &Store, rules: &Rules, rng: &mut Dice) -> Eviction {
+        let eviction = self.evictor.evict(store, rules, rng);
+        match eviction {
+            Eviction::Missed => {}
+            Eviction::Nothing => self.own_share = 0,
+            Eviction::Gone { bytes, .. } => self.own_share = self.own_share.saturating_sub(bytes as u64),
+        }
+        eviction
+    }
+
+    /// Counts an evicted key, and returns whether to read the allocator's statistics now. The store counts evicted bytes as
+    /// freed, but a small entry leaves a gap in its segment that no large value can use.
+    fn poll_measurement(&mut self, bytes: usize, gauge: &Gauge) -> bool {
+        self.unmeasured_keys += 1;
+        self.unmeasured_bytes += bytes as u64;
+        let is_due =
+            self.unmeasured_keys >= EVICTIONS_PER_MEASUREMENT && self.unmeasured_bytes >= gauge.slack;
+        if is_due {
+            (self.unmeasured_keys, self.unmeasured_bytes) = (0, 0);
+        }
+        is_due
+    }
+}
+
+impl Router {
+    /// The memory usage of the node, compared with its limit.
+    pub(super) fn gauge(&self) -> Gauge {
+        self.node.memory.gauge(&self.node.store, &self.settings)
+    }
+
+    /// Does a background step. Returns whether there is more to do.
+    pub fn evict_some(&mut self) -> bool {
+        self.execution.evicting.over_limit = false;
+        let node = self.node.clone();
+        if !node.lease.holds(self.now.boot) {
+            return false;
+        }
+        if self.gauge().excess() > 0 {
+            self.timed(Event::EvictionCycle, |router| router.evict_own(Trigger::Background));
+        }
+        let mut has_more = self.execution.is_over_limit();
+        for quota in node.store.quotas.all().iter().filter(|quota| quota.is_in_debt()) {
+            self.evict_for_quota(quota, ATTEMPTS_FOR_REPLICA, Quota::is_in_debt);
+            has_more |= quota.is_in_debt();
+            // The replica's node waits for the report, even if no key was evicted.
+            self.outbox.note_logged(true);
+        }
+        self.serve_ready();
+        has_more
+    }
+
+    /// Does a step before a write. Returns whether it has evicted any key.
+    pub(super) fn evict_for_write(&mut self) -> bool {
+        let evicted = self.timed(Event::EvictionCycle, |router| router.evict_own(Trigger::Write));
+        self.execution.evicting.charge_write(evicted);
+        evicted > 0
+    }
+
+    /// Evicts keys of a quota's shards until they are within the quota.
+    pub(super) fn evict_within(&mut self, quota: &Quota) {
+        self.evict_for_quota(quota, EVICTIONS_LIMIT, Quota::is_exceeded);
+    }
+
+    /// Evicts from this node's share of the bytes above its limit. Returns the number of evicted keys.
+    fn evict_own(&mut self, trigger: Trigger) -> usize {
+        if self.settings.policy == Policy::NoEviction {
+            return 0;
+        }
+        let node = self.node.clone();
+        let (pressure, rules) =
+            (&node.memory.pressure, memory::rules(&node.store, &self.settings, self.now.wall));
+        let attempts = self.execution.evicting.attempts(trigger);
+        let (mut evicted, mut misses) = (0, 0);
+        for attempt in 0..EVICTIONS_LIMIT {
+            let gauge = self.gauge();
+            let evicting = &mut self.execution.evicting;
+            let offer = || node.store.offer(None, &rules, &mut self.rng);
+            let has_share = pressure.unassigned(&gauge) > 0
+                && evicting.renew_share(|| pressure.assign(&gauge, self.now.boot, offer));
+            let is_urgent = || {
+                trigger == Trigger::Write
+                    && gauge.excess() > 0
+                    && gauge.is_above_ceiling()
+                    && pressure.may_evict_own()
+            };
+            if misses == MISSES || !((has_share && attempt < attempts) || is_urgent()) {
+                evicting.over_limit |= has_share;
+                break;
+            }
+            match evicting.evict_one(&node.store, &rules, &mut self.rng) {
+                Eviction::Missed => misses += 1,
+                Eviction::Nothing => break,
+                Eviction::Gone { shard, logged, bytes } => {
+                    (evicted, misses) = (evicted + 1, 0);
+                    self.after_eviction(shard, logged);
+                    if self.execution.evicting.poll_measurement(bytes, &gauge) {
+                        node.measure_memory();
+                    }
+                }
+            }
+        }
+        evicted
+    }
+
+    /// Evicts keys of a quota's shards while `is_due` holds, in at most `attempts` attempts.
+    fn evict_for_quota(&mut self, quota: &Quota, attempts: usize, is_due: fn(&Quota) -> bool) {
+        let node = self.node.clone();
+        let rules = memory::rules(&node.store, &self.settings, self.now.wall);
+        self.timed(Event::EvictionCycle, |router| {
+            let mut misses = 0;
+            for _ in 0..attempts {
+                if misses == MISSES || !is_due(quota) {
+                    return;
+                }
+                match quota.evict(&node.store, &rules, &mut router.rng) {
+                    Eviction::Missed => misses += 1,
+                    Eviction::Nothing => return,
+                    Eviction::Gone { shard, logged, .. } => {
+                        misses = 0;
+                        router.after_eviction(shard, logged);
+                    }
+                }
+            }
+        });
+    }
+
+    /// Counts an evicted key, and notifies subscribers, tracking clients and blocked clients.
+    fn after_eviction(&mut self, shard: ShardId, logged: bool) {
+        self.node.stats.evicted.add(1);
+        self.outbox.note_logged(logged);
+        // If a command has locked the shard meanwhile, that command serves the waiting clients.
+        let mut changes = Changes::new();
+        let changed = self.node.store.try_lock(shard).map(|mut shard| {
+            changes = take_changes(&mut shard);
+            shard.core.take_changed()
+        });
+        self.publish_changes(None, &changes);
+        self.waiters.add_ready(changed.into_iter().flatten().map(|key| Ready { shard, key }));
+    }
+}

@@ -1,0 +1,136 @@
+//! The entry point for a request that runs on this node: checks the lease, backpressure and memory, and then dispatches by
+//! the kind of command.
+
+use super::Room;
+use crate::{
+    commands::{
+        Blocking, CommandError, Flags, Reply, Run, Spread, external::External, generic::on_shards::OnShards,
+    },
+    router::{LogPositions, PendingId, Request, Router},
+    store::Key,
+};
+
+/// The result of an attempt to run a request on this node.
+#[derive(Debug, PartialEq)]
+pub enum Executed {
+    /// The request ran, and its writes end at these log positions. Its reply or its error is in the output.
+    Done(LogPositions),
+    /// Nothing ran: this node does not serve one of the shards right now, memory has to be freed first, or replicas have to
+    /// catch up.
+    NotServing,
+    /// The request blocks, or takes several turns of the event loop. If it is in the pending table, it is answered later;
+    /// otherwise it has had no effect.
+    Waits,
+}
+
+impl Router {
+    /// Runs a request whose keys are all on this node according to the topology, and then serves the clients that were
+    /// blocked on the changed keys. `id` is the request's entry in the pending table, without which it cannot wait.
+    pub fn execute(
+        &mut self,
+        request: &Request<'_>,
+        keys: &[Key<'_>],
+        id: Option<PendingId>,
+        out: &mut Reply,
+    ) -> Executed {
+        let executed = self.admit_and_dispatch(request, keys, id, out);
+        if self.waiters.has_ready() {
+            self.serve_ready();
+        }
+        executed
+    }
+
+    /// Like [`Router::execute`], without serving blocked clients.
+    fn admit_and_dispatch(
+        &mut self,
+        request: &Request<'_>,
+        keys: &[Key<'_>],
+        id: Option<PendingId>,
+        out: &mut Reply,
+    ) -> Executed {
+        // Without a lease, serve only READONLY reads.
+        let has_lease = self.node.lease.holds(self.now.boot);
+        if !has_lease && (!request.replica || keys.is_empty()) {
+            return Executed::NotServing;
+        }
+        self.turn.rely_on_lease(has_lease);
+        if self.is_throttled(request, keys, id) {
+            return Executed::NotServing;
+        }
+        // A blocked command passed the memory check on arrival.
+        if request.command.flags.has(Flags::DENYOOM) && !request.waited {
+            match self.room_for(keys) {
+                Room::Free => {}
+                Room::Later => return Executed::NotServing,
+                Room::Full => return refuse(&CommandError::OutOfMemory, out),
+            }
+        }
+        match request.command.run {
+            Run::Script(_)
+                if !request.command.flags.has(Flags::READONLY) && self.make_room(keys) == Room::Later =>
+            {
+                return Executed::NotServing;
+            }
+            // Only a PREPARE may wait for memory, and it checks again under the lock.
+            Run::InShard(_) => _ = self.make_room(&[]),
+            _ => {}
+        }
+        if request.command.looks_at_all
+            && !request.replica
+            && self.takes_long(request.args, request.command, request.db, keys)
+        {
+            return self.run_on_worker(id);
+        }
+        match request.command.run {
+            Run::Data(handler) if keys.len() == 1 => self.execute_single_key(handler, request, keys[0], out),
+            Run::Blocking(Blocking { handler, .. })
+                if keys.len() == 1 && !request.waits && !request.waited =>
+            {
+                self.execute_single_key(handler, request, keys[0], out)
+            }
+            Run::Data(_) if request.command.spread == Spread::Cursor => self.execute_scan(request, out),
+            Run::Data(handler) | Run::External(External { run: handler, .. }) => {
+                self.execute_multi_key(handler, request, keys, None, out)
+            }
+            Run::Blocking(Blocking { handler, .. }) => {
+                self.execute_multi_key(handler, request, keys, id, out)
+            }
+            Run::EachShard(_) | Run::OnShards if let Some(shards) = self.shards_to_walk(request) => {
+                if let Some(id) = id {
+                    self.start_walk(id, request, shards);
+                }
+                Executed::Waits
+            }
+            Run::EachShard(handler) => {
+                let local: Vec<_> = self.local_shard_ids().collect();
+                self.execute_each(handler, request, &local, out)
+            }
+            Run::OnShards => match OnShards::parse(request.args, self.node.store.shards()) {
+                Ok(OnShards { shards, command, handler, args }) => {
+                    self.execute_each(handler, &Request { command, args, ..*request }, &shards, out)
+                }
+                Err(error) => refuse(&error, out),
+            },
+            Run::Atomic => self.execute_atomic(request, keys, id, out),
+            Run::Script(_) => self.execute_script(request, keys, id, out),
+            Run::Scripts(about) => self.execute_script_command(about, request, id, out),
+            Run::Node(handler) => {
+                handler(&self.node, request.args, out);
+                Executed::Done(LogPositions::new())
+            }
+            Run::Replicated => self.await_replicas(request, id, out),
+            Run::InShard(ask) => self.execute_in_shard(ask, request, id, out),
+            // MIGRATE always runs as a task.
+            Run::Migrate => Executed::NotServing,
+            Run::Container | Run::Session(_) | Run::Control | Run::Wait | Run::Transaction(_) => {
+                Executed::NotServing
+            }
+        }
+    }
+}
+
+/// Answers a request with an error.
+pub(super) fn refuse(error: &CommandError, out: &mut Reply) -> Executed {
+    out.error(error);
+    Executed::Done(LogPositions::new())
+}

@@ -1,0 +1,96 @@
+//! Runs a transaction or a script on the event loop, under the locks of its shards.
+//!
+//! If a script aborts the run, all commands before it are undone too. The run then restarts with more shards, moves to a
+//! worker, or becomes a transaction across shards, depending on the [`AbortReason`].
+
+use std::mem;
+
+use super::{
+    Executed, RunContext,
+    attempt::{AbortReason, Attempt, TOO_LATE},
+    execute::refuse,
+    shards::{Guards, LogGroups, is_held},
+};
+use crate::{
+    commands::{
+        Reply, Run,
+        transactions::request::{Call, Transaction},
+    },
+    router::{LogPositions, PendingId, Request, Router, scripts::Behavior},
+    store::{Key, Role},
+};
+
+impl Router {
+    /// Runs the commands of a transaction, or a script, that has passed the admission checks.
+    pub(in crate::router) fn run_in_place(
+        &mut self,
+        request: &Request<'_>,
+        transaction: &Transaction<'_>,
+        keys: &[Key<'_>],
+        id: Option<PendingId>,
+        out: &mut Reply,
+    ) -> Executed {
+        let is_script = |call: &Call<'_>| matches!(call.command.run, Run::Script(_));
+        let has_scripts = transaction.calls.iter().any(is_script);
+        match self.behavior(&transaction.calls) {
+            Some(Behavior::CrossShard) => return self.run_across_shards(request, id),
+            Some(Behavior::Long) => return self.run_on_worker(id),
+            Some(Behavior::Local) | None => {}
+        }
+        let node = self.node.clone();
+        let mut ids = self.shards_of_calls(&transaction.calls, request, keys);
+        let needs_all_keys = transaction.calls.iter().any(|call| call.is_of_all() || call.finds_keys());
+        let (seed, mut has_grown) = (self.rng.roll(), false);
+        loop {
+            ids.sort_unstable();
+            ids.dedup();
+            let mut guards: Guards<'_> = ids.iter().map(|id| node.store.lock(*id)).collect();
+            let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
+            if !is_served
+                || is_held(&node, &guards, keys, needs_all_keys)
+                || self.fence.stops(&node, request.command)
+            {
+                return Executed::NotServing;
+            }
+            if transaction.calls.iter().any(|call| self.takes_long_locked(&guards, call)) {
+                return self.run_on_worker(id);
+            }
+            let mut context = RunContext::new(self.now.wall, seed);
+            self.begin_run(request);
+            let mark = out.mark();
+            let lookups = self.meter.lookups.clone();
+            let mut groups = LogGroups::begin(&mut guards);
+            self.execution.attempt =
+                has_scripts.then(|| Attempt::on_loop(&mut guards, mem::take(&mut groups), has_grown));
+            self.run_all(&node, &mut guards, request, transaction, keys, &mut context, out);
+            let aborted = self.end_attempt(&mut guards, &mut groups);
+            let mut written = LogPositions::new();
+            self.outbox.note_logged(groups.end(&node, &mut guards, &mut written, &mut self.waiters));
+            drop(guards);
+            let Some(reason) = aborted else {
+                self.finish_run(out);
+                return Executed::Done(written);
+            };
+            out.rewind(mark);
+            self.meter.lookups = lookups;
+            match reason {
+                AbortReason::Needs(shards) => {
+                    ids.extend(shards);
+                    has_grown = true;
+                }
+                AbortReason::Unknown => return self.run_across_shards(request, id),
+                AbortReason::TooLate => return refuse(&TOO_LATE, out),
+                AbortReason::Elsewhere => {
+                    self.note_behavior(&transaction.calls, Behavior::CrossShard);
+                    return self.run_across_shards(request, id);
+                }
+                AbortReason::Held => return Executed::NotServing,
+                AbortReason::Long => {
+                    self.note_behavior(&transaction.calls, Behavior::Long);
+                    return self.run_on_worker(id);
+                }
+                AbortReason::Refused(error) => return refuse(&error, out),
+            }
+        }
+    }
+}

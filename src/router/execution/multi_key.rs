@@ -1,0 +1,104 @@
+//! Data commands with any number of keys, and blocking commands. They run under the locks of all their shards.
+
+use smallvec::SmallVec;
+
+use super::{
+    Executed,
+    context::run_bounded,
+    shards::{Before, Guards, is_held, serves, settle},
+};
+use crate::{
+    commands::{
+        Cx, Done, Handler, Reply, Run,
+        events::{Changes, take_changes},
+        generic::awaited::left_to_try,
+    },
+    router::{LogPositions, PendingId, Request, Router, USUAL_SHARDS},
+    store::{Db, Key, Locked, Shard},
+};
+
+/// The most keys of one command that are prefetched. More would push the first ones out of the CPU caches.
+const PREFETCHED_KEYS: usize = 128;
+
+impl Router {
+    /// Runs a request on the shards of its keys. A blocking command that finds no data is registered under `id`.
+    pub(super) fn execute_multi_key(
+        &mut self,
+        handler: Handler,
+        request: &Request<'_>,
+        keys: &[Key<'_>],
+        id: Option<PendingId>,
+        out: &mut Reply,
+    ) -> Executed {
+        let (node, settings) = (self.node.clone(), self.settings.clone());
+        let mut ids = self.needed(request, keys);
+        ids.sort_unstable();
+        ids.dedup();
+        let mut guards: Guards<'_> = ids.iter().map(|id| node.store.lock(*id)).collect();
+        let is_served = guards.iter().all(|shard| serves(&node, self.now, shard, request));
+        let finds_keys = matches!(request.command.run, Run::External(_));
+        if !is_served || is_held(&node, &guards, keys, finds_keys) || self.fence.stops(&node, request.command)
+        {
+            return Executed::NotServing;
+        }
+        let before: SmallVec<[_; USUAL_SHARDS]> = guards.iter().map(|guard| Before::of(guard)).collect();
+        guards.iter_mut().for_each(|shard| shard.core.log.begin_group());
+        let (random, access) = (self.rng.roll(), self.access(request.silent));
+        let mut shards: Vec<&mut Shard> = guards.iter_mut().map(|guard| &mut **guard).collect();
+        let locked = Locked::new(&mut shards, node.store.slots_per_shard());
+        let db = Db::new(locked, request.db, self.now.wall, access);
+        if keys.len() > 1 {
+            db.prefetch(&keys[..keys.len().min(PREFETCHED_KEYS)]);
+        }
+        let mark = out.mark();
+        let left = request.waited.then(|| left_to_try(&db, request.command, request.args, keys));
+        let keys = left.as_deref().unwrap_or(keys);
+        let (limits, waited) = (&settings.limits, request.waited);
+        let mut cx = Cx { db, keys, out, random, limits, waited };
+        let done = if keys.is_empty() && waited {
+            cx.out.null_array();
+            Done::Waits
+        } else {
+            run_bounded(&node, request.command, handler, &mut cx, request.args)
+        };
+        let mut waits = done == Done::Waits && request.waits;
+        let lasting = match request.command.run {
+            Run::Blocking(blocking) if waits => (blocking.lasting)(&cx, request.args),
+            _ => None,
+        };
+        let retry_at = cx.db.retry_at;
+        // A request without an id cannot block. It runs again with one, and reports its misses then.
+        if waits && id.is_none() {
+            cx.db.forget_misses();
+        } else {
+            self.meter.lookups.add(cx.db.lookups());
+        }
+        if waits {
+            out.rewind(mark);
+            // Register under the locks, so that every later write to a key finds the blocked request.
+            if let Some(id) = id
+                && let Err(error) = self.block(id, request, lasting.as_ref(), retry_at, &mut guards)
+            {
+                out.error(&error);
+                waits = false;
+            }
+        }
+        let (mut written, mut changes) = (LogPositions::new(), Changes::new());
+        for (guard, before) in guards.iter_mut().zip(before) {
+            guard.core.log.end_group();
+            if before.needs_settling(guard) {
+                self.outbox.note_logged(settle(
+                    &node,
+                    guard,
+                    before.log_end(),
+                    &mut written,
+                    &mut self.waiters,
+                ));
+                changes.extend(take_changes(guard));
+            }
+        }
+        drop(guards);
+        self.publish_changes(Some((request.command, request.args)), &changes);
+        if waits { Executed::Waits } else { Executed::Done(written) }
+    }
+}

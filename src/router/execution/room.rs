@@ -1,0 +1,117 @@
+//! Decides whether there is memory for a write: on this node, and on the nodes that replicate its shards.
+//!
+//! A write runs if all of them are below their ceilings, after evictions if necessary. If eviction lags, the write waits like
+//! one whose shard has no primary. It is refused only if a node is over its limit and nothing can be evicted.
+
+use std::{sync::Arc, time::Duration};
+
+use ringfort_cluster::ShardId;
+
+use crate::{
+    router::Router,
+    store::{
+        Key,
+        quota::{Mode, Quota},
+    },
+};
+
+/// How long writes wait for the next budget of a replica's node. After that the node is considered stalled, and no
+/// longer delays them.
+const BUDGET_WAIT: Duration = Duration::from_millis(250);
+
+/// Whether a write may run. Of several results, the greatest applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::router) enum Room {
+    /// The write may run.
+    Free,
+    /// Memory is being freed: retry the write.
+    Later,
+    /// Refuse the write.
+    Full,
+}
+
+impl Router {
+    /// Evicts as needed for a write of these keys, and returns whether it may run.
+    #[inline]
+    pub(in crate::router) fn room_for(&mut self, keys: &[Key<'_>]) -> Room {
+        if self.is_under_pressure() { self.room_under_pressure(Some(keys)) } else { Room::Free }
+    }
+
+    /// Evicts ahead of a request that learns only under its locks whether and what it writes. Evicting under the locks would
+    /// delay other requests, and could not remove keys of the locked shards. Without `keys`, every shard counts.
+    ///
+    /// The request may not write at all, so the caller must not refuse it for [`Room::Full`].
+    pub(super) fn make_room(&mut self, keys: &[Key<'_>]) -> Room {
+        let keys = Some(keys).filter(|keys| !keys.is_empty());
+        if self.is_under_pressure() && self.node.lease.holds(self.now.boot) {
+            self.room_under_pressure(keys)
+        } else {
+            Room::Free
+        }
+    }
+
+    /// Whether this node or the node of a replica is short of memory, so that writes need a check.
+    #[inline]
+    pub(in crate::router) fn is_under_pressure(&self) -> bool {
+        let (memory, store) = (&self.node.memory, &self.node.store);
+        let limit = memory.limit(&self.settings);
+        (limit > 0 && memory.used(store) > limit) || store.quotas.may_restrict_writes()
+    }
+
+    /// Whether this node serves these shards, and writes to them wait for memory.
+    pub(in crate::router) fn lacks_memory(&self, shards: &[ShardId]) -> bool {
+        let restricts =
+            |quota: &Arc<Quota>| quota.is_exceeded() && shards.iter().any(|id| quota.shards().contains(*id));
+        shards.iter().all(|id| self.is_here(*id))
+            && (self.gauge().is_above_ceiling() || self.node.store.quotas.all().iter().any(restricts))
+    }
+
+    /// The slow path of [`Router::room_for`]. `None` stands for a write to any shard.
+    #[cold]
+    fn room_under_pressure(&mut self, keys: Option<&[Key<'_>]>) -> Room {
+        let node = self.node.clone();
+        let mut room = self.room_here();
+        if node.store.quotas.may_restrict_writes() {
+            for quota in node.store.quotas.all().iter() {
+                let counts = |key: &Key<'_>| quota.shards().contains(node.store.shard_of(key.slot));
+                if room != Room::Full && keys.is_none_or(|keys| keys.iter().any(counts)) {
+                    room = room.max(self.room_on_replica(quota));
+                }
+            }
+            node.store.quotas.review();
+        }
+        room
+    }
+
+    /// Checks the memory of this node, after a step of eviction if it is over its limit.
+    fn room_here(&mut self) -> Room {
+        let mut gauge = self.gauge();
+        if gauge.excess() > 0 {
+            let has_evicted = self.evict_for_write();
+            gauge = self.gauge();
+            let (memory, policy) = (&self.node.memory, self.settings.policy);
+            if !has_evicted && memory.pressure.is_full(&self.node.store, policy, &gauge, self.now.boot) {
+                return Room::Full;
+            }
+        }
+        if gauge.is_above_ceiling() { Room::Later } else { Room::Free }
+    }
+
+    /// Checks the quota that a replica's node has granted, after evictions if its budget calls for them.
+    fn room_on_replica(&mut self, quota: &Quota) -> Room {
+        let (budget, now) = (quota.budget(), self.now.boot);
+        let is_overdue = || Duration::from_nanos(quota.wait(now)) >= BUDGET_WAIT;
+        if budget.mode == Mode::Full {
+            // If the shards have shrunk since, the next budget may have room.
+            let is_outdated = quota.growth() < budget.base;
+            return if is_outdated && !is_overdue() { Room::Later } else { Room::Full };
+        }
+        if !quota.is_exceeded() {
+            return Room::Free;
+        }
+        if budget.mode == Mode::Evicting || (budget.mode == Mode::Deferring && is_overdue()) {
+            self.evict_within(quota);
+        }
+        if quota.is_exceeded() && !is_overdue() { Room::Later } else { Room::Free }
+    }
+}

@@ -1,0 +1,159 @@
+//! Locked shards: the checks before a command runs on them, and the bookkeeping before they are unlocked.
+
+use std::sync::MutexGuard;
+
+use ringfort_cluster::{Offset, ShardId};
+use smallvec::SmallVec;
+
+use crate::{
+    env::Now,
+    node::Node,
+    router::{
+        LogPositions, Request, USUAL_SHARDS,
+        blocking::{Ready, ReadyQueue},
+    },
+    store::{Key, Role, Shard},
+};
+
+/// The locked shards of a command or a transaction, in ascending order.
+pub(in crate::router) type Guards<'a> = SmallVec<[MutexGuard<'a, Shard>; USUAL_SHARDS]>;
+
+/// The state of a shard before a command ran on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Before {
+    log_end: Offset,
+    changes: u64,
+}
+
+impl Before {
+    #[inline]
+    pub(super) fn of(shard: &Shard) -> Self {
+        Self { log_end: shard.core.log.end(), changes: shard.core.changes }
+    }
+
+    #[inline]
+    pub(super) fn log_end(self) -> Offset {
+        self.log_end
+    }
+
+    /// Whether the shard needs [`settle`]: it has changed, or it has keys to report to subscribers or blocked clients. An
+    /// eviction may have left such keys for this command to report.
+    #[inline]
+    pub(super) fn needs_settling(self, shard: &mut Shard) -> bool {
+        self != Self::of(shard) || !shard.core.touched.get_mut().is_empty() || shard.core.has_changed()
+    }
+}
+
+/// The open log groups of a transaction or a script: each locked shard, in ascending order, with the end of its log before
+/// the commands ran.
+#[derive(Debug, Default)]
+pub(super) struct LogGroups(SmallVec<[(ShardId, Offset); 8]>);
+
+impl LogGroups {
+    /// Opens a group in the log of each shard.
+    #[inline]
+    pub(super) fn begin(guards: &mut Guards<'_>) -> Self {
+        let mut groups = Self::default();
+        guards.iter_mut().for_each(|shard| groups.0.push(Self::open(shard)));
+        groups
+    }
+
+    /// Opens a group for one more shard, whose guard the caller inserts at `index`.
+    pub(super) fn insert(&mut self, index: usize, shard: &mut Shard) {
+        self.0.insert(index, Self::open(shard));
+    }
+
+    fn open(shard: &mut Shard) -> (ShardId, Offset) {
+        let start = (shard.core.id, shard.core.log.end());
+        shard.core.log.begin_group();
+        start
+    }
+
+    /// Closes the groups, and calls [`settle`] for each shard. Returns whether there is anything to replicate.
+    #[inline]
+    pub(super) fn end(
+        self,
+        node: &Node,
+        guards: &mut Guards<'_>,
+        written: &mut LogPositions,
+        waiters: &mut ReadyQueue,
+    ) -> bool {
+        debug_assert_eq!(guards.len(), self.0.len(), "each locked shard has a group");
+        let mut logged = false;
+        for (shard, (id, before)) in guards.iter_mut().zip(self.0) {
+            debug_assert_eq!(shard.core.id, id, "groups and guards are in the same order");
+            shard.core.log.end_group();
+            logged |= settle(node, shard, before, written, waiters);
+        }
+        logged
+    }
+}
+
+/// Records the changes of a shard before it is unlocked: the new end of its log in `written`, the changed keys of blocked
+/// clients in `waiters`, and the counts of expired keys and fields. Returns whether there is anything to replicate.
+pub(in crate::router) fn settle(
+    node: &Node,
+    shard: &mut Shard,
+    before: Offset,
+    written: &mut LogPositions,
+    waiters: &mut ReadyQueue,
+) -> bool {
+    let id = shard.core.id;
+    if shard.core.has_changed() {
+        waiters.add_ready(shard.core.take_changed().into_iter().map(|key| Ready { shard: id, key }));
+    }
+    let end = shard.core.log.end();
+    let mut logged = false;
+    if end != before {
+        debug_assert!(end > before, "a log only grows under a command");
+        debug_assert!(shard.core.role == Role::Primary, "only a primary logs the effects of commands");
+        written.push((shard.core.id, shard.core.epoch, end));
+        if shard.core.log.is_kept() {
+            node.store.grown.add(shard.core.id);
+            logged = true;
+        }
+    }
+    if shard.core.expired > 0 {
+        node.stats.expired.add(std::mem::take(&mut shard.core.expired).into());
+    }
+    if shard.core.expired_fields > 0 {
+        node.stats.expired_fields.add(std::mem::take(&mut shard.core.expired_fields).into());
+    }
+    node.store.settle(shard);
+    logged
+}
+
+/// Whether a locked shard refuses one of `keys` for now. If the command needs `all` keys of the shards, a transaction that
+/// holds any key counts too.
+pub(in crate::router) fn is_held(
+    node: &Node,
+    shards: &[MutexGuard<'_, Shard>],
+    keys: &[Key<'_>],
+    all: bool,
+) -> bool {
+    if shards.iter().all(|shard| shard.core.is_open()) {
+        return false;
+    }
+    if all && shards.iter().any(|shard| shard.core.is_any_held()) {
+        return true;
+    }
+    keys.iter().any(|key| {
+        let shard = shards.binary_search_by_key(&node.store.shard_of(key.slot), |shard| shard.core.id);
+        // If its shard is not locked, the slot rule has changed since the shards were chosen.
+        shard.map_or(true, |index| shards[index].core.refuses(*key))
+    })
+}
+
+/// Whether this node may run `request` on a shard that it has locked. If the shard is lent out while a snapshot is being
+/// loaded, also marks it as wanted.
+pub(super) fn serves(node: &Node, now: Now, shard: &Shard, request: &Request<'_>) -> bool {
+    match shard.core.role {
+        Role::Primary => node.lease.holds(now.boot),
+        Role::Replica => request.replica && !node.lease.is_fenced(),
+        Role::Absent | Role::Sealed => false,
+        Role::Lent => {
+            node.snapshots.loads.want(shard.core.id);
+            false
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Data commands with one key, such as `GET` and `SET`. This is the hot path: it takes one shard lock.
+//!
+//! The *short path* runs such a command straight from a [`Batch`](super::Batch), without building a [`Request`].
+
+use ringfort_protocol::Args;
+
+use super::{
+    Executed, Room, Seen,
+    context::run_bounded,
+    shards::{Before, serves, settle},
+};
+use crate::{
+    clients::Pause,
+    commands::{
+        Command, CommandError, Cx, Flags, Handler, Reply, dispatch,
+        events::{Changes, take_changes},
+    },
+    env::Now,
+    node::Node,
+    router::{ConnKey, LogPositions, Request, Router},
+    store::{Db, Key, Locked, Role, Shard},
+};
+
+/// A data command with one key.
+struct Single<'a> {
+    command: &'static Command,
+    handler: Handler,
+    args: Args<'a>,
+    key: Key<'a>,
+    db: u8,
+    silent: bool,
+}
+
+impl Router {
+    /// Whether commands may take the short path: there is no `CLIENT PAUSE`, this node holds its lease, and writes are not
+    /// stopped. The result stays valid as long as only short-path commands run.
+    pub fn allows_short_path(&self) -> bool {
+        self.pause() == Pause::Nothing && self.node.lease.holds(self.now.boot) && !self.stops_writes()
+    }
+
+    /// Whether writes of clients are refused because the last snapshot could not be saved.
+    pub fn stops_writes(&self) -> bool {
+        self.settings.stop_writes_on_bgsave_error
+            && !self.settings.save.is_empty()
+            && self.node.snapshots.has_failed()
+    }
+
+    /// Runs a data command with one key for connection `conn`. The caller has checked [`Router::allows_short_path`].
+    ///
+    /// Returns `None`, and runs nothing, if the command needs [`Router::execute`]: it is of another kind, takes long or has
+    /// to wait, its shard is not served here right now, or an earlier request of the connection for that shard is pending.
+    pub fn execute_short(
+        &mut self,
+        conn: ConnKey,
+        seen: &Seen<'_>,
+        db: u8,
+        silent: bool,
+        out: &mut Reply,
+    ) -> Option<LogPositions> {
+        let (command, handler, key) = (seen.command?, seen.handler?, seen.key?);
+        let shard = self.node.store.shard_of(key.slot);
+        if !self.is_here(shard) || self.pending.has_request_for(conn, shard) {
+            return None;
+        }
+        if command.looks_at_all && self.takes_long(seen.args, command, db, &[key]) {
+            return None;
+        }
+        if command.flags.has(Flags::WRITE) && self.must_wait_for_replicas(&[key], None) {
+            return None;
+        }
+        self.turn.rely_on_lease(true);
+        if command.flags.has(Flags::DENYOOM) {
+            match self.room_for(&[key]) {
+                Room::Free => {}
+                Room::Later => return None,
+                Room::Full => {
+                    out.error(&CommandError::OutOfMemory);
+                    return Some(LogPositions::new());
+                }
+            }
+        }
+        let single = Single { command, handler, args: seen.args, key, db, silent };
+        let written = self.run_single(&single, |_, _, shard| shard.core.role == Role::Primary, out);
+        if self.waiters.has_ready() {
+            self.serve_ready();
+        }
+        written
+    }
+
+    /// Runs a request with one key that does not block.
+    pub(super) fn execute_single_key(
+        &mut self,
+        handler: Handler,
+        request: &Request<'_>,
+        key: Key<'_>,
+        out: &mut Reply,
+    ) -> Executed {
+        let Request { command, args, db, silent, .. } = *request;
+        let single = Single { command, handler, args, key, db, silent };
+        let written = self.run_single(&single, |node, now, shard| serves(node, now, shard, request), out);
+        written.map_or(Executed::NotServing, Executed::Done)
+    }
+
+    /// Runs a command on its key. Returns `None` if `serves`, a key lock or fencing forbids that under the shard's lock.
+    #[inline]
+    fn run_single(
+        &mut self,
+        single: &Single<'_>,
+        serves: impl FnOnce(&Node, Now, &Shard) -> bool,
+        out: &mut Reply,
+    ) -> Option<LogPositions> {
+        let Single { command, handler, args, key, db, silent } = *single;
+        let (random, access) = (self.rng.roll(), self.access(silent));
+        let Self { node, settings, now, outbox, meter, waiters, fence, .. } = self;
+        let mut guard = node.store.lock_keys(node.store.shard_of(key.slot));
+        if !serves(node, *now, &guard) || guard.core.refuses(key) || fence.stops(node, command) {
+            return None;
+        }
+        let before = Before::of(&guard);
+        guard.core.log.begin_group();
+        let slots = node.store.slots_per_shard();
+        let mut locked = [&mut *guard];
+        let db = Db::new(Locked::new(&mut locked, slots), db, now.wall, access);
+        let mut cx = Cx { db, keys: &[key], out, random, limits: &settings.limits, waited: false };
+        if command.flags.has(Flags::FAST) || command.flags.has(Flags::WRITE) {
+            dispatch::run(handler, &mut cx, args);
+        } else {
+            run_bounded(node, command, handler, &mut cx, args);
+        }
+        meter.lookups.add(cx.db.lookups());
+        guard.core.log.end_group();
+        let (mut written, mut changes) = (LogPositions::new(), Changes::new());
+        if before.needs_settling(&mut guard) {
+            outbox.note_logged(settle(node, &mut guard, before.log_end(), &mut written, waiters));
+            changes = take_changes(&mut guard);
+        }
+        drop(guard);
+        if !changes.is_empty() {
+            self.publish_changes(Some((command, args)), &changes);
+        }
+        Some(written)
+    }
+}

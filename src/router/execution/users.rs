@@ -1,0 +1,86 @@
+//! ACL checks that cannot be made when a request arrives: for the commands of scripts, and for commands that have blocked.
+
+use std::sync::Arc;
+
+use crate::{
+    acl::{Context, User, UserId},
+    commands::{CommandError, access, transactions::request::Call},
+    router::{Request, Router},
+};
+
+/// The permissions with which a command runs.
+#[derive(Clone, Debug)]
+pub(in crate::router) enum Rights {
+    /// Everything is allowed.
+    All,
+    /// The permissions of this user.
+    Of(Arc<User>),
+    /// Nothing is allowed, because the user was deleted.
+    Nothing,
+}
+
+impl Router {
+    /// The current permissions of a user.
+    pub(in crate::router) fn rights(&self, user: UserId) -> Rights {
+        match user {
+            UserId::NODE => Rights::All,
+            id => match self.node.users.get(id) {
+                Some(user) if user.is_unlimited => Rights::All,
+                Some(user) => Rights::Of(user),
+                None => Rights::Nothing,
+            },
+        }
+    }
+
+    /// Checks whether the user may still run a command that has blocked.
+    pub(in crate::router) fn check_user(&self, request: &Request<'_>) -> Result<(), CommandError> {
+        let Request { command, args, db, user, .. } = *request;
+        self.rights(user).check(self, &Call { command, args, db }, Context::Toplevel, "NOPERM ")
+    }
+}
+
+impl Rights {
+    /// Checks whether a script may run a command.
+    pub(in crate::router) fn check_in_script(
+        &self,
+        router: &Router,
+        call: &Call<'_>,
+    ) -> Result<(), CommandError> {
+        self.check(router, call, Context::Lua, "ERR ACL failure in script: ")
+    }
+
+    /// Whether a command is allowed. A denial is not recorded in the ACL log.
+    pub(in crate::router) fn allow(&self, call: &Call<'_>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Of(user) => access::check(user, call.command, call.args, call.db).is_ok(),
+            Self::Nothing => false,
+        }
+    }
+
+    /// Checks a command, and records a denial in the ACL log. The error starts with `prefix`.
+    fn check(
+        &self,
+        router: &Router,
+        call: &Call<'_>,
+        context: Context,
+        prefix: &str,
+    ) -> Result<(), CommandError> {
+        let Call { command, args, db } = *call;
+        let user = match self {
+            Self::All => return Ok(()),
+            Self::Of(user) => user,
+            Self::Nothing => return Err(CommandError::made(format!("{prefix}The user was deleted"))),
+        };
+        match access::check(user, command, args, db) {
+            Ok(()) => access::check_sort(user, command, args),
+            Err(denied) => {
+                let client = router.node.clients.get(router.execution.client.id());
+                let call = (command, args);
+                access::note(&router.node, router.now, client.as_deref(), user, context, call, denied);
+                let reason = access::explain(user, command, denied);
+                Err(CommandError::Quoting([prefix.as_bytes(), &reason].concat()))
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Worker threads, for work that takes too long for an event loop.
+//!
+//! Each worker has a router of its own. It borrows shards for as long as a job takes
+//! ([`Store::lend`](crate::store::Store::lend)), so only requests for those shards wait for it.
+
+use std::{
+    any::Any,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use crossbeam_channel::{Receiver, Sender};
+
+use crate::{
+    env::blocking,
+    node::Node,
+    router::{PendingId, Router, Shared},
+    runtime::lock::lock,
+};
+
+/// The number of worker threads.
+pub const WORKERS: usize = 4;
+
+/// A job for a worker.
+type Job = Box<dyn FnOnce(&mut Router) + Send>;
+
+/// The task that has submitted a job, its number for that step, and the result.
+pub(in crate::router) type Finished = (PendingId, usize, Box<dyn Any + Send>);
+
+/// The job queue of the workers, and the scripts that are running.
+#[derive(Debug)]
+pub struct Workers {
+    sender: Sender<Job>,
+    receiver: Receiver<Job>,
+    running: Mutex<Vec<Arc<Run>>>,
+}
+
+impl Default for Workers {
+    fn default() -> Self {
+        let (sender, receiver) = crossbeam_channel::unbounded();
+        Self { sender, receiver, running: Mutex::default() }
+    }
+}
+
+/// The handle by which a long-running script is killed.
+#[derive(Debug, Default)]
+pub(in crate::router) struct Run {
+    /// The incarnation of the node when the script started. If that has changed, another node may own its shards.
+    incarnation: u64,
+    /// The script has flushed or swapped databases, which cannot be undone.
+    is_final: AtomicBool,
+    /// [`Workers::kill`] has asked the script to stop.
+    is_killed: AtomicBool,
+}
+
+/// The result of [`Workers::kill`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kill {
+    /// No script is running.
+    Nothing,
+    /// At least one script was killed, and stops soon.
+    Done,
+    /// All running scripts have made changes that cannot be undone.
+    Final,
+}
+
+impl Run {
+    pub(in crate::router) fn new(node: &Node) -> Arc<Self> {
+        Arc::new(Self { incarnation: node.member().incarnation.0, ..Self::default() })
+    }
+
+    /// Marks the script as one that cannot be killed, because its changes cannot be undone.
+    pub(super) fn make_final(&self) {
+        self.is_final.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the script has to stop: it was killed, or the node has a new incarnation.
+    pub(in crate::router) fn must_stop(&self, node: &Node) -> bool {
+        self.is_killed.load(Ordering::Relaxed) || self.incarnation != node.member().incarnation.0
+    }
+}
+
+impl Workers {
+    /// Queues a job for the next free worker.
+    pub(in crate::router) fn give(&self, job: Job) {
+        blocking::send(&self.sender, job);
+    }
+
+    /// Registers a running script, so that it can be killed.
+    pub(in crate::router) fn begin(&self, run: &Arc<Run>) {
+        lock(&self.running).push(Arc::clone(run));
+    }
+
+    /// Unregisters a script, if it is registered.
+    pub(in crate::router) fn end(&self, run: &Arc<Run>) {
+        lock(&self.running).retain(|other| !Arc::ptr_eq(other, run));
+    }
+
+    /// Whether any registered script is running.
+    pub(in crate::router) fn runs_scripts(&self) -> bool {
+        !lock(&self.running).is_empty()
+    }
+
+    /// Kills the running scripts, except those whose changes cannot be undone.
+    pub fn kill(&self) -> Kill {
+        let running = lock(&self.running);
+        let (finals, others): (Vec<_>, Vec<_>) =
+            running.iter().partition(|run| run.is_final.load(Ordering::Relaxed));
+        others.iter().for_each(|run| run.is_killed.store(true, Ordering::Relaxed));
+        if !others.is_empty() {
+            Kill::Done
+        } else if !finals.is_empty() {
+            Kill::Final
+        } else {
+            Kill::Nothing
+        }
+    }
+}
+
+/// The main loop of a worker thread: runs jobs one after the other, for as long as the node runs.
+pub fn work(node: Arc<Node>, shared: Arc<Shared>, seed: u64) {
+    let mut router = Router::new(node, shared, usize::MAX, seed);
+    let shared = Arc::clone(&router.shared);
+    while let Some(job) = blocking::receive(&shared.workers().receiver) {
+        router.run_job(job);
+    }
+}
+
+impl Router {
+    fn run_job(&mut self, job: Job) {
+        self.begin_turn();
+        self.handle_topology();
+        job(self);
+        self.announce_changes();
+        self.publish_stats();
+    }
+
+    /// Runs all queued jobs on this thread. Returns whether there were any.
+    #[cfg(test)]
+    pub(in crate::router) fn run_queued_jobs(&mut self) -> bool {
+        let shared = Arc::clone(&self.shared);
+        let mut worker = Self::new(Arc::clone(&self.node), Arc::clone(&shared), usize::MAX, 1);
+        let mut any = false;
+        while let Ok(job) = shared.workers().receiver.try_recv() {
+            worker.run_job(job);
+            any = true;
+        }
+        any
+    }
+}

@@ -1,0 +1,405 @@
+//! The connections on which other nodes send requests to one event loop: their permits, journals and queued replies.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    mem,
+    sync::Arc,
+};
+
+use ringfort_cluster::{Member, Topology, lease::BootTime};
+use rustc_hash::FxBuildHasher;
+
+use super::{
+    control::{Grant, LinkId, Notice, Resume},
+    frame,
+    journal::{Found, Journal, Journals, Served},
+    permit::Permit,
+};
+use crate::router::{ConnKey, PeerCompletion};
+
+/// The maximum capacity of the reply buffer that a loop keeps for reuse, in bytes.
+const SPARE_REPLY_LIMIT: usize = 16 << 10;
+
+/// Resume requests that may wait on one connection. The caller repeats or abandons further ones.
+const RESUMES_LIMIT: usize = 64;
+
+/// A connection is idle if its loop has read nothing from it for this many ticks.
+const IDLE_TICKS: u32 = 4;
+
+/// The connections on which other nodes send requests to one event loop.
+#[derive(Default)]
+pub(in crate::router) struct Callers {
+    /// The caller of each connection, from its accepted introduction until the connection ends.
+    members: HashMap<ConnKey, Member, FxBuildHasher>,
+    /// The permit and the journal of each connection. An entry remains until its journal is complete.
+    inbound: BTreeMap<ConnKey, Inbound>,
+    /// Frames for requests that were not answered at once. They enter the journal when the loop takes them.
+    replies: VecDeque<PeerCompletion>,
+    /// An empty buffer that is reused for replies.
+    spare_reply: Vec<u8>,
+}
+
+/// A connection whose caller has introduced itself.
+#[derive(Debug)]
+struct Inbound {
+    permit: Arc<Permit>,
+    caller: Member,
+    state: InboundState,
+}
+
+#[derive(Debug, Default)]
+enum InboundState {
+    /// The caller has not sent [`Open`](super::control::Control::Open): the permit has no deadline, and no reply is kept.
+    #[default]
+    Introduced,
+    /// Writes need a renewed permit, and replies are kept.
+    Open(Journaled),
+    /// The connection has ended. The journal waits for the replies to the requests that are still running.
+    Closed(Journaled),
+}
+
+/// The state of a connection that keeps its replies.
+#[derive(Debug)]
+struct Journaled {
+    link: LinkId,
+    /// The incarnation of this node that serves the connection.
+    incarnation: u64,
+    served: Arc<Served>,
+    journal: Journal,
+    /// While frames are served: the position in the output up to which the replies are recorded.
+    recorded: usize,
+    /// The caller has released the connections before this one.
+    oldest: Option<LinkId>,
+    /// Unanswered requests to resume other connections.
+    resumes: Vec<Resume>,
+    idle_ticks: u32,
+}
+
+/// The result of [`Callers::handle_introduction`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Accepted,
+    /// The caller is dead or has restarted. The permit is revoked, and the connection must be closed.
+    Rejected,
+}
+
+/// The result of [`Callers::handle_resume`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Resumption {
+    /// The request is not valid on this connection.
+    Ignored,
+    /// The old connection has no permit any more. If this loop serves it, `close` is its key.
+    Fenced { close: Option<ConnKey> },
+}
+
+/// The work that [`Callers::handle_tick`] has found for a connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Upkeep {
+    /// It is fenced, and must be closed.
+    Close,
+    /// It has ended, and its journal may be complete by now.
+    FinishClosing,
+}
+
+impl Inbound {
+    fn journaled(&self) -> Option<&Journaled> {
+        match &self.state {
+            InboundState::Introduced => None,
+            InboundState::Open(journaled) | InboundState::Closed(journaled) => Some(journaled),
+        }
+    }
+
+    fn journaled_mut(&mut self) -> Option<&mut Journaled> {
+        match &mut self.state {
+            InboundState::Introduced => None,
+            InboundState::Open(journaled) | InboundState::Closed(journaled) => Some(journaled),
+        }
+    }
+}
+
+// Callers and their permits.
+impl Callers {
+    /// The node that sends requests on a connection, once it has introduced itself.
+    pub(super) fn member(&self, conn: ConnKey) -> Option<Member> {
+        self.members.get(&conn).copied()
+    }
+
+    pub(super) fn permit(&self, conn: ConnKey) -> Option<Arc<Permit>> {
+        self.inbound.get(&conn).map(|inbound| Arc::clone(&inbound.permit))
+    }
+
+    /// The connections that have a permit, valid or not.
+    pub(super) fn connections(&self) -> Vec<ConnKey> {
+        self.inbound.keys().copied().collect()
+    }
+
+    /// The connections of the callers that have died between two topologies. A node that leaves gracefully does not
+    /// count: it still expects its replies, and closes its connections itself.
+    pub(super) fn died_between(&self, before: &Topology, after: &Topology) -> Vec<ConnKey> {
+        let has_died = |caller: Member| {
+            let is_leaving = after.nodes.get(&caller.node).is_none_or(|node| node.leaving);
+            before.is_alive(caller) && !after.is_alive(caller) && !is_leaving
+        };
+        self.members.iter().filter(|(_, caller)| has_died(**caller)).map(|(conn, _)| *conn).collect()
+    }
+
+    /// Registers the caller of a connection. A caller introduces itself again when it becomes a new incarnation.
+    pub(super) fn handle_introduction(
+        &mut self,
+        conn: ConnKey,
+        caller: Member,
+        topology: &Topology,
+    ) -> Admission {
+        let inbound = self.inbound.entry(conn).or_insert_with(|| Inbound {
+            permit: Arc::new(Permit::unlimited()),
+            caller,
+            state: InboundState::Introduced,
+        });
+        inbound.caller = caller;
+        let is_dead = topology.nodes.get(&caller.node).is_some_and(|known| {
+            let newest = known.info.incarnation;
+            !known.leaving
+                && (newest > caller.incarnation || newest == caller.incarnation && !topology.is_alive(caller))
+        });
+        if is_dead {
+            inbound.permit.revoke();
+            return Admission::Rejected;
+        }
+        self.members.insert(conn, caller);
+        Admission::Accepted
+    }
+
+    /// Restricts the permit of a connection to this node's `incarnation`, starts its journal, and appends the answer to
+    /// `out`. Does nothing before the introduction, or a second time.
+    pub(super) fn handle_open(
+        &mut self,
+        conn: ConnKey,
+        link: LinkId,
+        incarnation: u64,
+        journals: &Journals,
+        now: BootTime,
+        out: &mut Vec<u8>,
+    ) {
+        let Some(inbound @ Inbound { state: InboundState::Introduced, .. }) = self.inbound.get_mut(&conn)
+        else {
+            return;
+        };
+        inbound.permit.restrict(incarnation);
+        let served = Arc::new(Served::new(Arc::clone(&inbound.permit)));
+        journals.open(link, Arc::clone(&served));
+        inbound.state = InboundState::Open(Journaled {
+            link,
+            incarnation,
+            served,
+            journal: Journal::default(),
+            recorded: out.len(),
+            oldest: None,
+            resumes: Vec::new(),
+            idle_ticks: 0,
+        });
+        out.extend(Notice::Clock { incarnation, now: now.0 }.to_frame());
+    }
+
+    /// Renews the permit of a connection, frees the acknowledged replies, and appends the answer to `out`. Returns
+    /// whether writes were held back and need a retry.
+    pub(super) fn handle_grant(
+        &mut self,
+        conn: ConnKey,
+        Grant { until, received, oldest }: Grant,
+        journals: &Journals,
+        now: BootTime,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Some(journaled) = self.journaled(conn) else { return false };
+        journaled.journal.acknowledge(received);
+        out.extend(Notice::Clock { incarnation: journaled.incarnation, now: now.0 }.to_frame());
+        let needs_retry = journaled.served.permit().renew(BootTime(until));
+        if journaled.oldest.replace(oldest) != Some(oldest) {
+            journals.release_before(oldest);
+        }
+        needs_retry
+    }
+
+    /// Queues a resume request that arrived on `conn`, and revokes the permit of the connection that it names.
+    pub(super) fn handle_resume(&mut self, conn: ConnKey, resume: Resume, journals: &Journals) -> Resumption {
+        let Some(journaled) = self.journaled(conn).filter(|journaled| journaled.link != resume.link) else {
+            return Resumption::Ignored;
+        };
+        if journaled.resumes.len() < RESUMES_LIMIT && !journaled.resumes.contains(&resume) {
+            journaled.resumes.push(resume);
+        }
+        let Some(served) = journals.served(resume.link) else { return Resumption::Fenced { close: None } };
+        served.permit().revoke();
+        // If another loop serves the old connection, that loop closes it at its next tick.
+        let old = self.inbound.iter().find(|(_, inbound)| Arc::ptr_eq(&inbound.permit, served.permit()));
+        Resumption::Fenced { close: old.map(|(old, _)| *old) }
+    }
+
+    /// Answers the resume requests of `conn` whose old connections are closed by now. Returns whether there were any.
+    pub(super) fn answer_resumes(&mut self, conn: ConnKey, incarnation: u64, journals: &Journals) -> bool {
+        let Some(journaled) = self.inbound.get_mut(&conn).and_then(Inbound::journaled_mut) else {
+            return false;
+        };
+        let before = journaled.resumes.len();
+        journaled.resumes.retain(|&Resume { link, received, relay_to, .. }| {
+            let frames = match journals.find(link, received, incarnation) {
+                Found::Open => return true,
+                Found::Frames(frames) => Some(frames),
+                Found::Nothing => None,
+            };
+            let notice =
+                Notice::Resumed { number: link.number, relay_to, incarnation, frames: frames.as_deref() };
+            self.replies.push_back(PeerCompletion { conn, frame: notice.to_frame() });
+            false
+        });
+        journaled.resumes.len() < before
+    }
+
+    /// Does the periodic work for one connection. `incarnation` is this node's current one.
+    pub(super) fn handle_tick(&mut self, conn: ConnKey, incarnation: u64, now: BootTime) -> Option<Upkeep> {
+        let inbound = self.inbound.get_mut(&conn)?;
+        let journaled = inbound.journaled_mut()?;
+        journaled.journal.shrink();
+        journaled.idle_ticks = journaled.idle_ticks.saturating_add(1);
+        if journaled.idle_ticks >= IDLE_TICKS {
+            journaled.served.mark_idle(now);
+        }
+        match &inbound.state {
+            InboundState::Closed(_) => Some(Upkeep::FinishClosing),
+            InboundState::Open(open) if inbound.permit.is_revoked() || open.incarnation != incarnation => {
+                Some(Upkeep::Close)
+            }
+            InboundState::Open(_) | InboundState::Introduced => None,
+        }
+    }
+
+    /// Revokes the permit of a connection that has ended. Returns whether the connection has a journal.
+    pub(super) fn handle_closed(&mut self, conn: ConnKey) -> bool {
+        self.members.remove(&conn);
+        let Some(inbound) = self.inbound.get_mut(&conn) else { return false };
+        inbound.permit.revoke();
+        inbound.state = match mem::take(&mut inbound.state) {
+            InboundState::Open(journaled) => InboundState::Closed(journaled),
+            other => other,
+        };
+        inbound.journaled().is_some()
+    }
+
+    /// Forgets a closed connection, and moves its journal and its queued replies to `journals`. None of its requests may
+    /// be pending.
+    pub(super) fn finish_closing(&mut self, conn: ConnKey, journals: &Journals, now: BootTime) {
+        let Some(Inbound { permit, caller, state }) = self.inbound.remove(&conn) else { return };
+        let (InboundState::Open(journaled) | InboundState::Closed(journaled)) = state else { return };
+        assert!(permit.is_revoked(), "a journal is complete only if no further write can start");
+        let Journaled { link, incarnation, mut journal, .. } = journaled;
+        self.replies.retain(|completion| {
+            if completion.conn == conn {
+                journal.record(&completion.frame);
+            }
+            completion.conn != conn
+        });
+        journals.close(link, journal, caller, incarnation, now);
+    }
+
+    fn journaled(&mut self, conn: ConnKey) -> Option<&mut Journaled> {
+        self.inbound.get_mut(&conn)?.journaled_mut()
+    }
+}
+
+// Replies.
+impl Callers {
+    /// Prepares for a batch of frames from a connection, whose replies will be appended to `out`.
+    pub(super) fn begin_frames(&mut self, conn: ConnKey, out: &[u8]) {
+        if let Some(journaled) = self.journaled(conn) {
+            journaled.recorded = out.len();
+            if mem::take(&mut journaled.idle_ticks) >= IDLE_TICKS {
+                journaled.served.mark_active();
+            }
+        }
+    }
+
+    /// Records the replies that were appended to `out` since [`Callers::begin_frames`].
+    pub(super) fn end_frames(&mut self, conn: ConnKey, out: &[u8]) {
+        if let Some(journaled) = self.journaled(conn) {
+            journaled.journal.record(&out[journaled.recorded..]);
+        }
+    }
+
+    /// Records [`Notice::Lost`] in place of the last reply in `out`, which begins at `start` and answers request `id`.
+    pub(super) fn omit_reply(&mut self, conn: ConnKey, id: u32, out: &[u8], start: usize) {
+        if let Some(journaled) = self.journaled(conn) {
+            journaled.journal.record(&out[journaled.recorded..start]);
+            journaled.journal.record(&Notice::Lost(id).to_frame());
+            journaled.recorded = out.len();
+        }
+    }
+
+    /// Queues the answer to request `id` of a connection.
+    pub(in crate::router) fn reply(&mut self, conn: ConnKey, id: u32, answer: frame::Answer<'_>) {
+        let mut frame = Vec::new();
+        frame::put_reply(&mut frame, &frame::PeerReply { id, answer });
+        self.replies.push_back(PeerCompletion { conn, frame });
+    }
+
+    /// Queues a notice for a connection.
+    pub(super) fn notify(&mut self, conn: ConnKey, notice: Notice<'_>) {
+        self.replies.push_back(PeerCompletion { conn, frame: notice.to_frame() });
+    }
+
+    /// Takes the next queued frame, and records it in the journal of its connection.
+    #[inline]
+    pub(super) fn poll_reply(&mut self) -> Option<PeerCompletion> {
+        let completion = self.replies.pop_front()?;
+        if let Some(journaled) = self.journaled(completion.conn) {
+            journaled.journal.record(&completion.frame);
+        }
+        Some(completion)
+    }
+
+    /// Takes an empty buffer for a reply.
+    #[inline]
+    pub(super) fn take_buffer(&mut self) -> Vec<u8> {
+        mem::take(&mut self.spare_reply)
+    }
+
+    /// Keeps a reply buffer for reuse, unless it is large.
+    #[inline]
+    pub(super) fn return_buffer(&mut self, mut buffer: Vec<u8>) {
+        if buffer.capacity() <= SPARE_REPLY_LIMIT {
+            buffer.clear();
+            self.spare_reply = buffer;
+        }
+    }
+
+    /// Bytes that are allocated for the journals of this loop's connections.
+    pub(super) fn journal_bytes(&self) -> usize {
+        self.inbound
+            .values()
+            .filter_map(Inbound::journaled)
+            .map(|journaled| journaled.journal.allocated())
+            .sum()
+    }
+}
+
+#[cfg(test)]
+impl Callers {
+    /// The queued frames.
+    pub(in crate::router) fn replies_mut(&mut self) -> &mut VecDeque<PeerCompletion> {
+        &mut self.replies
+    }
+
+    /// The number of queued frames.
+    pub(in crate::router) fn queued(&self) -> usize {
+        self.replies.len()
+    }
+
+    /// The nodes that have introduced themselves.
+    pub(in crate::router) fn members(&self) -> &HashMap<ConnKey, Member, FxBuildHasher> {
+        &self.members
+    }
+
+    /// Forgets all introductions.
+    pub(in crate::router) fn clear_members(&mut self) {
+        self.members.clear();
+    }
+}

@@ -1,0 +1,216 @@
+//! Messages about a link itself. They travel in ordinary [frames](super::frame), between requests and replies.
+//!
+//! Every connection starts with an introduction. [`Control`] and [`Notice`] are used only in format 4.
+
+use ringfort_cluster::{Incarnation, Member, NodeId, Version};
+use ringfort_protocol::{Args, Resp};
+
+use super::frame;
+use crate::router::{ConnKey, LogPositions};
+
+/// `link.caller NODE INCARNATION`: identifies the node that sends requests on a connection. It has no reply.
+pub(super) const INTRODUCTION: &[u8] = b"link.caller";
+
+const OPEN: &[u8] = b"link.open";
+const GRANT: &[u8] = b"link.grant";
+const RESUME: &[u8] = b"link.resume";
+const PROBE: &[u8] = b"link.probe";
+
+/// Identifies one connection of a link. Later connections of the same loop have greater ids, also after a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LinkId {
+    /// The calling node.
+    pub(super) node: NodeId,
+    /// The caller's event loop.
+    pub(super) index: u64,
+    /// The caller's incarnation when it opened the connection.
+    pub(super) incarnation: u64,
+    /// The sequence number of the connection within that loop.
+    pub(super) number: u64,
+}
+
+/// A request for the replies that a broken connection has not delivered. It revokes that connection's permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Resume {
+    /// The node that served the connection. Any other node relays the request to it.
+    pub(super) owner: NodeId,
+    pub(super) link: LinkId,
+    /// The number of frames that the caller has received.
+    pub(super) received: u64,
+    /// The relaying node's connection from the caller; 0 if the request comes from the caller itself.
+    pub(super) relay_to: ConnKey,
+}
+
+/// A renewal of the permit, which also acknowledges replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Grant {
+    /// The new deadline, in nanoseconds by the owner's boot clock.
+    pub(super) until: u64,
+    /// The number of frames that the caller has received.
+    pub(super) received: u64,
+    /// The oldest connection of this link whose replies the caller may still ask for.
+    pub(super) oldest: LinkId,
+}
+
+/// A message from the caller to the owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Control {
+    /// After this message, writes need a permit and replies are kept. Answered by [`Notice::Clock`].
+    Open(LinkId),
+    /// Renews the permit. Answered by [`Notice::Clock`].
+    Grant(Grant),
+    /// Answered by [`Notice::Resumed`].
+    Resume(Resume),
+    /// Asks whether another connection is stalled. Answered by [`Notice::Probed`].
+    Probe(LinkId),
+}
+
+/// A message from the owner to the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::router) enum Notice<'a> {
+    /// A reading of the owner's boot clock, in nanoseconds.
+    Clock { incarnation: u64, now: u64 },
+    /// The connection with this number is fenced. `frames` are the replies that it has not delivered, and a request
+    /// without a reply among them was not run. `None`: the replies were not kept.
+    Resumed { number: u64, relay_to: ConnKey, incarnation: u64, frames: Option<&'a [u8]> },
+    /// Occurs only within the frames of `Resumed`: this request may have run, and its reply was not kept.
+    Lost(u32),
+    /// Whether the connection is closed, or delivers nothing although its event loop is ready to read.
+    Probed { is_stalled: bool },
+}
+
+impl LinkId {
+    fn put(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.node.0);
+        put_numbers(out, [self.index, self.incarnation, self.number]);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let node = NodeId(take_bytes(input)?);
+        let [index, incarnation, number] = take_numbers(input)?;
+        Some(Self { node, index, incarnation, number })
+    }
+}
+
+impl Control {
+    /// Appends the message as a request frame, whose command has one argument.
+    pub(super) fn put(self, out: &mut Vec<u8>) {
+        let mut body = Vec::new();
+        let name = match self {
+            Self::Open(link) => {
+                link.put(&mut body);
+                OPEN
+            }
+            Self::Grant(Grant { until, received, oldest }) => {
+                put_numbers(&mut body, [until, received]);
+                oldest.put(&mut body);
+                GRANT
+            }
+            Self::Resume(Resume { owner, link, received, relay_to }) => {
+                body.extend_from_slice(&owner.0);
+                link.put(&mut body);
+                put_numbers(&mut body, [received, relay_to]);
+                RESUME
+            }
+            Self::Probe(link) => {
+                link.put(&mut body);
+                PROBE
+            }
+        };
+        frame::put_internal(out, frame::NO_REPLY, Version(0), Resp::default(), &[name, &body]);
+    }
+
+    /// Parses a command; `None` if it is not a control message.
+    pub(super) fn parse(args: Args<'_>) -> Option<Self> {
+        let input = &mut args.get(1)?;
+        Some(match args.at(0) {
+            OPEN => Self::Open(LinkId::take(input)?),
+            GRANT => {
+                let [until, received] = take_numbers(input)?;
+                Self::Grant(Grant { until, received, oldest: LinkId::take(input)? })
+            }
+            RESUME => {
+                let (owner, link) = (NodeId(take_bytes(input)?), LinkId::take(input)?);
+                let [received, relay_to] = take_numbers(input)?;
+                Self::Resume(Resume { owner, link, received, relay_to })
+            }
+            PROBE => Self::Probe(LinkId::take(input)?),
+            _ => return None,
+        })
+    }
+}
+
+impl<'a> Notice<'a> {
+    /// Encodes the notice as a reply frame.
+    pub(in crate::router) fn to_frame(self) -> Vec<u8> {
+        let mut body = Vec::new();
+        match self {
+            Self::Clock { incarnation, now } => put_numbers(&mut body, [0, incarnation, now]),
+            Self::Resumed { number, relay_to, incarnation, frames } => {
+                put_numbers(&mut body, [1, number, relay_to, incarnation, frames.is_some().into()]);
+                body.extend_from_slice(frames.unwrap_or_default());
+            }
+            Self::Lost(id) => put_numbers(&mut body, [2, id.into()]),
+            Self::Probed { is_stalled } => put_numbers(&mut body, [3, is_stalled.into()]),
+        }
+        let answer = frame::Answer::Reply { written: LogPositions::new(), bytes: &body };
+        let mut out = Vec::new();
+        frame::put_reply(&mut out, &frame::PeerReply { id: frame::NOTICE, answer });
+        out
+    }
+
+    /// Parses a frame; `None` if it is not a notice.
+    pub(super) fn parse(reply: &frame::PeerReply<'a>) -> Option<Self> {
+        let (frame::NOTICE, frame::Answer::Reply { bytes, .. }) = (reply.id, &reply.answer) else {
+            return None;
+        };
+        let mut input: &'a [u8] = bytes;
+        Some(match take_numbers(&mut input)? {
+            [0] => take_numbers(&mut input).map(|[incarnation, now]| Self::Clock { incarnation, now })?,
+            [1] => {
+                let [number, relay_to, incarnation, is_kept] = take_numbers(&mut input)?;
+                Self::Resumed { number, relay_to, incarnation, frames: (is_kept != 0).then_some(input) }
+            }
+            [2] => Self::Lost(take_numbers::<1>(&mut input)?[0].try_into().ok()?),
+            [3] => Self::Probed { is_stalled: take_numbers(&mut input)? != [0] },
+            _ => return None,
+        })
+    }
+}
+
+/// Appends the frame by which `caller` introduces itself.
+pub(super) fn put_introduction(out: &mut Vec<u8>, caller: Member, version: Version) {
+    let incarnation = caller.incarnation.0.to_string();
+    let args = [INTRODUCTION, &caller.node.0, incarnation.as_bytes()];
+    frame::put_internal(out, frame::NO_REPLY, version, Resp::default(), &args);
+}
+
+/// Parses the arguments of an [`INTRODUCTION`]; `None` if they are malformed.
+pub(super) fn parse_introduction(args: Args<'_>) -> Option<Member> {
+    let node = NodeId(args.get(1)?.try_into().ok()?);
+    let incarnation = Incarnation(std::str::from_utf8(args.get(2)?).ok()?.parse().ok()?);
+    Some(Member { node, incarnation })
+}
+
+/// Whether a frame answers a [probe](crate::router::Router::probe) and reports that the connection is stalled.
+pub fn reports_stalled(reply: &frame::PeerReply<'_>) -> bool {
+    Notice::parse(reply) == Some(Notice::Probed { is_stalled: true })
+}
+
+fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
+    out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+}
+
+fn take_numbers<const N: usize>(input: &mut &[u8]) -> Option<[u64; N]> {
+    let mut numbers = [0; N];
+    for number in &mut numbers {
+        *number = u64::from_le_bytes(take_bytes(input)?);
+    }
+    Some(numbers)
+}
+
+fn take_bytes<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
+    let (bytes, rest) = input.split_first_chunk()?;
+    *input = rest;
+    Some(*bytes)
+}

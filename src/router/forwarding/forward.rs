@@ -1,0 +1,317 @@
+//! The caller's side of forwarding: sends pending requests on links, and handles replies and link failures.
+
+use std::sync::Arc;
+
+use ringfort_cluster::lease::BootTime;
+use ringfort_protocol::Resp;
+
+use super::{Links, control::Notice, frame, link::Disconnect};
+use crate::{
+    commands::{CommandError, Flags, Run},
+    router::{
+        PeerIndex, Request, Router,
+        routing::{Answer, END, PendingId, Sent, State, WaitEnd},
+    },
+};
+
+const WRITE_FAILED: CommandError = CommandError::other(
+    "UNKNOWN The node that ran this write failed before it answered; whether it was applied is not known",
+);
+
+const READ_FAILED: CommandError = CommandError::other(
+    "ERR Two nodes failed, one after the other, while they ran this command; it is not sent to a third one",
+);
+
+// Requests and replies.
+impl Router {
+    /// Queues a request on the link to a peer, which must be connected.
+    pub(in crate::router) fn forward(&mut self, id: PendingId, request: &Request<'_>, peer: PeerIndex) {
+        let bytes: usize = request.args.iter().map(|arg| arg.len() + 16).sum();
+        if bytes > frame::CONTENT_LIMIT {
+            let error = CommandError::other("ERR the command is too long to be sent to another node");
+            return self.finish(id, error.into());
+        }
+        if self.links[peer].is_congested() {
+            let text = "ERR the link to the node that owns this key is congested; try again later";
+            return self.finish(id, CommandError::other(text).into());
+        }
+        self.renew_link_if_due(peer);
+        let now = if request.may_wait() { self.node.clock.boot() } else { self.now.boot };
+        let Some(pending) = self.pending.get(id) else { return };
+        let header = frame::PeerRequest {
+            id: id.0,
+            version: self.routes.topology().version,
+            db: request.db,
+            resp: request.resp,
+            user: request.user,
+            silent: request.silent,
+            waits: request.may_wait().then(|| pending.arrival.age(now)),
+            waited: request.waited,
+            last_attempt: pending.arrival.is_last_attempt(),
+            is_independent: self.pending.is_independent(pending),
+            trace: request.trace,
+            command: &[],
+        };
+        let at = self.links[peer].put_request(&header, request.args);
+        self.set_state(id, State::Sent(Sent { peer, at, waits: false }));
+        self.node.stats.forwarded.add(1);
+    }
+
+    /// Asks a peer to end the wait of a request that was forwarded to it.
+    pub(in crate::router) fn cancel_wait_at_peer(
+        &mut self,
+        id: PendingId,
+        peer: PeerIndex,
+        resp: Resp,
+        ending: WaitEnd,
+    ) {
+        let link = &mut self.links[peer];
+        if link.is_connected() {
+            link.put_internal(id.0, self.routes.topology().version, resp, &[END, ending.word()]);
+        }
+    }
+
+    /// Handles a reply frame from a peer.
+    pub fn handle_peer_reply(&mut self, peer: PeerIndex, reply: frame::PeerReply<'_>) {
+        if reply.is_farewell() {
+            return self.handle_farewell(peer);
+        }
+        if self.links[peer].handle_frame(&reply) {
+            self.renew_link(peer);
+        }
+        if let Some(notice) = Notice::parse(&reply) {
+            return self.handle_link_notice(peer, notice);
+        }
+        let id = PendingId(reply.id);
+        let state = self.pending.get(id).map(|pending| pending.state());
+        if !matches!(state, Some(State::Sent(sent)) if sent.peer == peer) {
+            return;
+        }
+        let is_outdated = matches!(reply.answer, frame::Answer::NotPrimary(version) if version < self.routes.topology().version);
+        self.apply_peer_answer(id, reply.answer);
+        if self.links[peer].has_peer_left() {
+            self.close_departed_links();
+        }
+        if is_outdated {
+            self.retry_held();
+        }
+    }
+
+    /// Applies a peer's answer to the request that was forwarded to it.
+    pub(super) fn apply_peer_answer(&mut self, id: PendingId, answer: frame::Answer<'_>) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        match answer {
+            frame::Answer::Waits { for_data, command } => {
+                pending.note_waits_at_peer();
+                let reply_to = pending.reply_to;
+                let request = Arc::make_mut(&mut pending.request);
+                request.waited |= for_data;
+                let (original, args) = (request.command, request.args.as_args());
+                // Accept the rewritten command only if it names the same keys.
+                if let Some(rewritten) = frame::parse_command(command, &mut Default::default())
+                    && original.takes(rewritten.len())
+                    && original.names(rewritten).eq(original.names(args))
+                {
+                    request.args = rewritten.into();
+                }
+                self.notify_waiting(reply_to, for_data, None);
+            }
+            frame::Answer::Reply { written, mut bytes } => {
+                let command = pending.request.command;
+                if matches!(command.run, Run::Script(_)) {
+                    let request = Arc::clone(&pending.request);
+                    bytes = self.take_report(&request.as_request(), bytes);
+                }
+                self.finish(id, Answer { reply: bytes.to_vec(), written, walked: None });
+            }
+            frame::Answer::NotPrimary(_) => self.hold(id),
+        }
+    }
+
+    fn handle_link_notice(&mut self, peer: PeerIndex, notice: Notice<'_>) {
+        match notice {
+            Notice::Clock { incarnation, now: owner_time } => {
+                self.links[peer].handle_clock(incarnation, owner_time, BootTime(self.node.clock.boot()));
+                if self.links[peer].unanswered() > 0 {
+                    self.renew_link_if_due(peer);
+                }
+            }
+            Notice::Resumed { number, relay_to: 0, incarnation, frames } => {
+                self.handle_link_resumed(number, incarnation, frames);
+            }
+            Notice::Resumed { number, relay_to: conn, incarnation, frames } => {
+                self.callers.notify(conn, Notice::Resumed { number, relay_to: 0, incarnation, frames });
+            }
+            Notice::Lost(_) | Notice::Probed { .. } => {}
+        }
+    }
+}
+
+// The life cycle of links.
+impl Router {
+    /// The links to other nodes.
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// The links to other nodes, for sending their queued bytes.
+    pub fn links_mut(&mut self) -> &mut Links {
+        &mut self.links
+    }
+
+    /// Handles a new connection to a peer, and sends the requests that have waited for it.
+    pub fn handle_link_up(&mut self, peer: PeerIndex) {
+        self.links.handle_up(peer, self.routes.topology().version);
+        self.open_link(peer);
+        self.retry_held();
+    }
+
+    /// Handles the end of the connection to a peer. Requests that were not sent are routed again. Writes that were sent
+    /// are [in doubt](super::doubt), unless the peer runs an earlier release.
+    pub fn handle_link_down(&mut self, peer: PeerIndex) {
+        let Disconnect { sent_end, permitted_end, broken } = self.links[peer].handle_down(self.now.instant());
+        let (sent, unsent): (Vec<_>, Vec<_>) = self.sent_to(peer).into_iter().partition(|(id, sent)| {
+            sent.at < if self.is_repeatable_request(*id) { sent_end } else { permitted_end }
+        });
+        unsent.into_iter().for_each(|(id, _)| self.hold(id));
+        if let Some(broken) = broken {
+            self.begin_doubt(peer, broken, &sent);
+        }
+        for (id, _) in sent {
+            if let Some(&State::Sent(sent)) = self.pending.get(id).map(|pending| pending.state())
+                && sent.peer == peer
+            {
+                self.settle_unanswered(id, peer, sent.waits);
+            }
+        }
+        assert_eq!(self.links[peer].unanswered(), 0, "requests remain on a link that is down");
+        self.review_doubts();
+        self.retry_held();
+    }
+
+    /// The peer is about to stop, and runs none of its unanswered requests. They are routed again, including writes.
+    fn handle_farewell(&mut self, peer: PeerIndex) {
+        self.links[peer].handle_farewell();
+        for (id, _) in self.sent_to(peer) {
+            self.hold(id);
+        }
+    }
+
+    /// Introduces this node to all peers again if it has become a new incarnation.
+    pub(in crate::router) fn reintroduce(&mut self) {
+        self.links.handle_incarnation(self.node.member(), self.routes.topology().version);
+    }
+
+    /// Closes or drains the links to nodes that are no longer alive in the topology.
+    pub(in crate::router) fn close_dead_links(&mut self) {
+        self.links.handle_topology(self.routes.topology(), self.now.instant());
+    }
+
+    /// Closes the links to nodes that have left, once their requests are answered or have taken too long. Call this
+    /// several times a second.
+    pub fn close_departed_links(&mut self) {
+        self.links.close_drained(self.now.instant());
+    }
+
+    /// Renews permits, resolves requests in doubt, and closes fenced connections. Call this ten times a second.
+    pub fn maintain_links(&mut self) {
+        for peer in self.links.indices() {
+            self.open_link(peer);
+            if self.links[peer].is_periodic_renewal_due(self.now.instant()) {
+                self.renew_link(peer);
+            }
+        }
+        self.review_doubts();
+        self.maintain_inbound();
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// The request that asks a peer, on another connection, whether the link's current connection is stalled.
+    pub fn probe(&self, peer: PeerIndex) -> Option<Vec<u8>> {
+        self.links[peer].probe()
+    }
+
+    /// Starts to use permits on a connected link, unless the peer may run an earlier release.
+    fn open_link(&mut self, peer: PeerIndex) {
+        if self.routes.topology().uses_capacity() {
+            self.links.open(peer, self.index, self.now.instant());
+        }
+    }
+
+    #[inline]
+    fn renew_link_if_due(&mut self, peer: PeerIndex) {
+        if self.links[peer].is_renewal_due(self.now.instant()) {
+            self.renew_link(peer);
+        }
+    }
+
+    #[cold]
+    fn renew_link(&mut self, peer: PeerIndex) {
+        // A silent link gets here for each request, and must not read the clock each time.
+        if self.links[peer].can_renew() {
+            self.links[peer].renew(BootTime(self.node.clock.boot()));
+        }
+    }
+}
+
+// Requests that a peer will not answer.
+impl Router {
+    /// Fails or retries a request that was sent to a peer and will never be answered. A write fails. A read is retried
+    /// once: if it has caused the failure, it must not bring down one node after the other.
+    ///
+    /// A request that the peer has reported as waiting (`waits`) continues at the next owner. An element that was removed
+    /// for it just before the failure is lost with the node.
+    pub(super) fn settle_unanswered(&mut self, id: PendingId, peer: PeerIndex, waits: bool) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let command = pending.request.command;
+        if !waits && !command.flags.has(Flags::REPEATABLE) {
+            if command.may_write() {
+                return self.fail_unanswered(id, peer, WRITE_FAILED);
+            }
+            // Links also break because this node hung or was cut off. In that case the read is not the cause.
+            if self.node.lease.holds(self.now.boot) {
+                match pending.arrival.after_failure() {
+                    Some(arrival) => pending.arrival = arrival,
+                    None => return self.fail_unanswered(id, peer, READ_FAILED),
+                }
+            }
+        }
+        self.retry_unanswered(id);
+    }
+
+    /// Routes a request again that may have run at a peer.
+    pub(super) fn retry_unanswered(&mut self, id: PendingId) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        pending.may_have_run = true;
+        self.hold(id);
+    }
+
+    /// Fails a request that was sent on a broken link.
+    pub(super) fn fail_unanswered(&mut self, id: PendingId, peer: PeerIndex, error: CommandError) {
+        let node = self.links[peer].node();
+        let command = self.pending.get(id).map(|pending| pending.request.command.name);
+        tracing::debug!(%node, command, "a link broke before a request was answered");
+        self.finish(id, error.into());
+    }
+
+    /// Whether a request may safely run twice.
+    pub(super) fn is_repeatable_request(&self, id: PendingId) -> bool {
+        self.pending.get(id).is_some_and(|pending| pending.request.command.flags.has(Flags::REPEATABLE))
+    }
+
+    /// The unanswered requests on the link to a peer, in the order in which they were queued.
+    fn sent_to(&self, peer: PeerIndex) -> Vec<(PendingId, Sent)> {
+        let mut sent: Vec<(PendingId, Sent)> = self
+            .pending
+            .iter()
+            .filter_map(|(id, pending)| match *pending.state() {
+                State::Sent(sent) if sent.peer == peer => Some((id, sent)),
+                _ => None,
+            })
+            .collect();
+        sent.sort_by_key(|(_, sent)| sent.at);
+        sent
+    }
+}

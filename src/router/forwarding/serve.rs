@@ -1,0 +1,236 @@
+//! Runs the requests that other nodes have forwarded, as if their clients were connected to this node.
+
+use std::sync::Arc;
+
+use ringfort_cluster::Version;
+use ringfort_protocol::Args;
+
+use super::{
+    control::{self, Control},
+    flush::FLUSH,
+    frame,
+};
+use crate::{
+    commands::{self, Command, CommandError, Flags, Run},
+    router::{ConnKey, Executed, Place, ReplyTo, Request, Router, Seen, routing::END},
+    runtime::outgoing,
+    store::{DATABASES, Key},
+    telemetry::commandlog::{Kind, kept},
+};
+
+/// Bytes of replies after which [`Router::handle_peer_requests`] leaves the remaining requests for its next call.
+const SERVED_LIMIT: usize = 1 << 20;
+
+/// The reply to a read is not kept for redelivery if it has more bytes than this: the copy would slow large reads down.
+const KEPT_READ_BYTES: usize = 4 << 10;
+
+impl Router {
+    /// Runs the complete request frames in `input`, which a peer has sent on connection `conn`, and removes them.
+    ///
+    /// Replies are appended to `out`, or follow from [`Router::poll_output`]. Complete frames remain in `input` if the
+    /// replies have reached [`SERVED_LIMIT`]. Returns `false` at a malformed frame.
+    pub fn handle_peer_requests(&mut self, conn: ConnKey, input: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
+        let mut batch = self.take_batch();
+        let (mut used, full) = (0, out.len() + SERVED_LIMIT);
+        self.fence.replace_permit(self.callers.permit(conn));
+        self.callers.begin_frames(conn, out);
+        let is_valid = loop {
+            if out.len() >= full {
+                break true;
+            }
+            let rest = &input[used..];
+            if batch.is_over() {
+                self.look_ahead_at_frames(&mut batch, rest);
+            }
+            let Ok(next) = frame::split(rest) else { break false };
+            let Some((body, len)) = next else { break true };
+            let Some(request) = frame::request(body) else { break false };
+            let (seen, start) = (batch.next(request.command), out.len());
+            let command = seen.as_ref().and_then(|seen| seen.command);
+            match seen {
+                Some(seen)
+                    if request.version >= self.routes.slot_rule_since()
+                        && self.serve_fast(conn, &request, &seen, out) => {}
+                Some(seen) => self.serve_args(conn, &request, seen.args, out),
+                None => self.serve_unparsed(conn, &request, out),
+            }
+            if out.len() - start > KEPT_READ_BYTES && command.is_some_and(|command| !command.may_write()) {
+                self.callers.omit_reply(conn, request.id, out, start);
+            }
+            used += len;
+        };
+        self.fence.replace_permit(None);
+        self.callers.end_frames(conn, out);
+        self.return_batch(batch);
+        outgoing::take_off(input, used);
+        is_valid
+    }
+
+    /// The fast path: runs a data command with one key, if this node serves the key and the command need not wait.
+    /// Returns whether it ran.
+    fn serve_fast(
+        &mut self,
+        conn: ConnKey,
+        request: &frame::PeerRequest<'_>,
+        seen: &Seen<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        if request.db >= DATABASES || !self.node.lease.holds(self.now.boot) {
+            return false;
+        }
+        let bytes = self.callers.take_buffer();
+        let mut reply = commands::Reply { bytes, ..commands::Reply::new(request.resp) };
+        let written = self.execute_short(conn, seen, request.db, request.silent, &mut reply);
+        let was_run = written.is_some();
+        if let Some(written) = written {
+            self.node.stats.served_for_peers.add(1);
+            reply.flatten();
+            let answer = frame::Answer::Reply { written, bytes: &reply.bytes };
+            frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+            if let (Some(nanos), Some(command)) = (self.lap(), seen.command) {
+                self.note_served(conn, command, kept(seen.args), nanos);
+            }
+        }
+        self.callers.return_buffer(reply.bytes);
+        was_run
+    }
+
+    /// Whether a peer has routed a request by an outdated slot rule, under which one of its keys had another slot. All
+    /// such requests are returned, so that the peer routes them again in their original order.
+    pub(in crate::router) fn was_routed_by_old_slot_rule(&self, sent_by: Version, keys: &[Key<'_>]) -> bool {
+        sent_by < self.routes.slot_rule_since() && {
+            let rules = self.node.store.slot_rules();
+            keys.iter().any(|key| rules.has_moved(key.bytes, sent_by))
+        }
+    }
+
+    /// Parses and runs a request that is not part of a batch.
+    fn serve_unparsed(&mut self, conn: ConnKey, request: &frame::PeerRequest<'_>, out: &mut Vec<u8>) {
+        match frame::parse_command(request.command, &mut Vec::new()) {
+            Some(args) => self.serve_args(conn, request, args, out),
+            None => {
+                let reply_to = ReplyTo::Peer { conn, id: request.id };
+                self.fail(reply_to, &CommandError::other("ERR a peer sent what is no command"));
+            }
+        }
+    }
+
+    /// The general path: handles an internal message, runs a command, or adds it to the pending requests.
+    fn serve_args(
+        &mut self,
+        conn: ConnKey,
+        request: &frame::PeerRequest<'_>,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        let reply_to = ReplyTo::Peer { conn, id: request.id };
+        if args.at(0) == END {
+            return self.end_for_peer(conn, request.id, args);
+        }
+        if args.at(0) == control::INTRODUCTION {
+            if let Some(caller) = control::parse_introduction(args) {
+                self.serve_introduction(conn, caller);
+            }
+            return;
+        }
+        if args.at(0) == FLUSH.name.as_bytes() {
+            return self.flush_for_peer(conn, reply_to, args);
+        }
+        if request.id == frame::NO_REPLY
+            && let Some(control) = Control::parse(args)
+        {
+            return self.serve_control(conn, control, out);
+        }
+        let command = match commands::resolve_for_peer(args) {
+            Ok(command) => command,
+            Err(error) => return self.fail(reply_to, &error),
+        };
+        // Nodes send these commands on their own behalf, even when they have no clients.
+        if !matches!(command.run, Run::Node(_)) {
+            self.node.stats.served_for_peers.add(1);
+        }
+        let frame::PeerRequest { db, resp, user, silent, waited, trace, .. } = *request;
+        if db >= DATABASES {
+            return self.fail(reply_to, &CommandError::DbOutOfRange);
+        }
+        let waits = request.waits.is_some();
+        let view =
+            Request { db, resp, user, silent, waits, waited, trace, ..Request::internal(command, args) };
+        let keys = self.keys(command, args);
+        let mut place = self.place(&view, &keys);
+        if !request.is_independent && self.must_queue(conn, &view, &keys, place) {
+            place = Place::Wait;
+        }
+        let is_caller_ahead = request.version > self.version();
+        if self.was_routed_by_old_slot_rule(request.version, &keys) {
+            if self.version() >= self.routes.slot_rule_since() {
+                return self.answer_not_primary(reply_to);
+            }
+            place = Place::Wait;
+        }
+        match place {
+            Place::Peer(_) | Place::Several if !is_caller_ahead => return self.answer_not_primary(reply_to),
+            Place::Here => {
+                let mut reply = commands::Reply::new(resp);
+                match self.execute(&view, &keys, None, &mut reply) {
+                    Executed::Done(written) => {
+                        let mut bytes = reply.into_bytes();
+                        self.attach_report(&view, &mut bytes);
+                        let answer = frame::Answer::Reply { written, bytes: &bytes };
+                        frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+                        return self.note_served_now(conn, command, args);
+                    }
+                    Executed::NotServing => place = Place::Wait,
+                    Executed::Waits => {}
+                }
+            }
+            // If the caller has a newer topology, this node is about to learn which node is the owner.
+            Place::Peer(_) | Place::Several | Place::Wait => place = Place::Wait,
+        }
+        let mut arrival = self.new_arrival(&view).aged(request.waits.unwrap_or(0));
+        if is_caller_ahead {
+            arrival = arrival.by(request.version);
+        }
+        if request.is_independent {
+            arrival = arrival.independent();
+        }
+        if request.last_attempt {
+            arrival = arrival.for_last_attempt(self.now.boot);
+        }
+        let id = self.add(reply_to, Arc::new(view.to_owned()), &keys, arrival);
+        self.dispatch(id, &view, &keys, place);
+    }
+
+    /// Records the duration of the command that has just run, if it was timed.
+    fn note_served_now(&mut self, conn: ConnKey, command: &'static Command, args: Args<'_>) {
+        if let Some(nanos) = self.lap()
+            && !matches!(command.run, Run::Atomic)
+        {
+            let (command, args) = self.original_command(command, args);
+            self.note_served(conn, command, kept(args), nanos);
+        }
+    }
+
+    /// Records that a forwarded command took `nanos` nanoseconds, and logs the command if it was slow. The log entry names
+    /// the calling node in place of the client.
+    #[cold]
+    pub(in crate::router) fn note_served(
+        &mut self,
+        conn: ConnKey,
+        command: &'static Command,
+        args: Vec<Vec<u8>>,
+        nanos: u64,
+    ) {
+        self.note_time(command, nanos);
+        let micros = nanos / 1_000;
+        if command.flags.has(Flags::SKIP_SLOWLOG) || !self.settings.stands_out(Kind::Slow, micros) {
+            return;
+        }
+        let id = self.callers.member(conn).map(|caller| caller.node);
+        let node = id.and_then(|id| self.routes.topology().nodes.get(&id));
+        let address =
+            node.map(|node| format!("{}:{}", node.info.address.host, node.info.address.client_port));
+        let name = id.map(|id| id.to_string());
+        self.note_command(Kind::Slow, micros, args, address.unwrap_or_default(), name.unwrap_or_default());
+    }
+}

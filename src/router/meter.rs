@@ -1,0 +1,164 @@
+//! Measures and counts the commands of one event loop, for `INFO`, `LATENCY`, the command log and `MONITOR`.
+//!
+//! The node's counters are shared by all threads, so a loop counts by itself and adds to them ten times a second.
+
+use std::mem;
+
+use super::Router;
+use crate::{
+    commands::{Command, Flags, error::is_refusal, full_name, names},
+    node::Node,
+    store::Lookups,
+    telemetry::{
+        commandlog::{Entry, Kind},
+        latency::Event,
+        stopwatch::Stopwatch,
+        tally::Tally,
+    },
+};
+
+/// Durations that a loop collects before it adds them to the node's histograms.
+const TRACKED_LIMIT: usize = 256;
+
+/// The measurements of one event loop.
+pub(super) struct Meter {
+    pub(super) stopwatch: Stopwatch,
+    pub(super) tally: Tally,
+    /// Hits and misses since [`Router::publish_stats`].
+    pub(super) lookups: Lookups,
+    /// Whether a client runs `MONITOR`, so that every command is measured.
+    is_monitored: bool,
+    /// Bytes from and to clients since [`Router::publish_stats`].
+    bytes_in: u64,
+    bytes_out: u64,
+    /// Commands since then, each with its duration in nanoseconds.
+    tracked: Vec<(&'static str, u64)>,
+}
+
+impl Meter {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            stopwatch: Stopwatch::default(),
+            tally: node.tallies.join(names().len()),
+            lookups: Lookups::default(),
+            is_monitored: false,
+            bytes_in: 0,
+            bytes_out: 0,
+            tracked: Vec::new(),
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn tracked(&self) -> &[(&'static str, u64)] {
+        &self.tracked
+    }
+}
+
+impl Router {
+    /// The counters of calls and errors, by command.
+    #[inline]
+    pub fn tally(&self) -> &Tally {
+        &self.meter.tally
+    }
+
+    /// The stopwatch of this turn.
+    #[inline]
+    pub fn stopwatch(&self) -> &Stopwatch {
+        &self.meter.stopwatch
+    }
+
+    /// Ends the measurement of a command. Returns its duration in nanoseconds if that is to be recorded.
+    #[inline]
+    pub fn lap(&mut self) -> Option<u64> {
+        self.meter.stopwatch.lap(&*self.node.clock)
+    }
+
+    /// Whether a client runs `MONITOR`.
+    #[inline]
+    pub fn is_monitored(&self) -> bool {
+        self.meter.is_monitored
+    }
+
+    /// Counts bytes that were received from clients.
+    pub fn count_received(&mut self, bytes: u64) {
+        self.meter.bytes_in += bytes;
+    }
+
+    /// Counts bytes that were sent to clients.
+    pub fn count_sent(&mut self, bytes: u64) {
+        self.meter.bytes_out += bytes;
+    }
+
+    /// Restarts the stopwatch with the threshold that the settings and `MONITOR` need.
+    pub fn restart_stopwatch(&mut self) {
+        self.meter.is_monitored = self.node.clients.are_watched();
+        let threshold = if self.meter.is_monitored { Some(0) } else { self.settings.timed_from() };
+        self.meter.stopwatch = Stopwatch::start(threshold, &*self.node.clock);
+    }
+
+    /// Records the duration of a command, in nanoseconds, for `LATENCY`.
+    pub fn note_time(&mut self, command: &'static Command, nanos: u64) {
+        let is_fast = command.flags.has(Flags::FAST);
+        self.note_spike(if is_fast { Event::FastCommand } else { Event::Command }, nanos);
+        if self.settings.latency_tracking {
+            self.meter.tracked.push((full_name(command), nanos));
+            if self.meter.tracked.len() >= TRACKED_LIMIT {
+                self.publish_stats();
+            }
+        }
+    }
+
+    /// Counts an error reply, and the call of `command` as failed or rejected.
+    #[cold]
+    pub fn note_error(&self, command: Option<&Command>, reply: &[u8]) {
+        self.node.stats.errors.add(1);
+        self.node.tallies.note_error(reply);
+        match command {
+            Some(command) if is_refusal(reply) => self.meter.tally.take_back(command.number),
+            Some(command) => self.meter.tally.fail(command.number),
+            None => {}
+        }
+    }
+
+    /// Adds an entry to the command log. `peer` and `name` are the client's address and name.
+    pub fn note_command(&self, kind: Kind, value: u64, args: Vec<Vec<u8>>, peer: String, name: String) {
+        let entry = Entry { id: 0, time: self.now.wall / 1_000, value, args, peer, name };
+        self.node.commandlog.of(kind).note(entry, self.settings.commandlog_max_len(kind));
+    }
+
+    fn note_spike(&self, event: Event, nanos: u64) {
+        let (millis, threshold) = (nanos / 1_000_000, self.settings.latency_monitor_threshold);
+        if threshold > 0 && millis >= threshold {
+            self.node.latency.note(event, millis, self.now.wall / 1_000);
+        }
+    }
+
+    /// Runs `work`, and records its duration as a `LATENCY` event.
+    pub(super) fn timed<R>(&mut self, event: Event, work: impl FnOnce(&mut Self) -> R) -> R {
+        if self.settings.latency_monitor_threshold == 0 {
+            return work(self);
+        }
+        let began = self.node.clock.boot();
+        let result = work(self);
+        self.note_spike(event, self.node.clock.boot().saturating_sub(began));
+        result
+    }
+
+    /// Adds this loop's counts to the node's.
+    pub fn publish_stats(&mut self) {
+        let (stats, meter) = (&self.node.stats, &mut self.meter);
+        let (hits, misses) = meter.lookups.take();
+        let counters = [
+            (&stats.hits, hits),
+            (&stats.misses, misses),
+            (&stats.bytes_in, mem::take(&mut meter.bytes_in)),
+            (&stats.bytes_out, mem::take(&mut meter.bytes_out)),
+        ];
+        for (counter, count) in counters.into_iter().filter(|(_, count)| *count > 0) {
+            counter.add(count);
+        }
+        if !meter.tracked.is_empty() {
+            self.node.latency.count(meter.tracked.drain(..));
+        }
+    }
+}

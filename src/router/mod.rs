@@ -1,0 +1,211 @@
+//! Gets each request to the node that serves its keys, runs it there, and brings the reply back.
+//!
+//! Each event loop has one [`Router`]. It does no I/O. The loop passes events in by the `handle_*` methods, and then takes
+//! what is to be done from [`Router::poll_output`], [`Router::poll_wakeups`] and [`Router::poll_timeout`]. A session may
+//! also run a request directly ([`Router::execute`]), which is the path of most commands.
+//!
+//! | module | owns |
+//! | --- | --- |
+//! | [`routing`] | which node serves a shard; pending requests, their order, and tasks |
+//! | [`forwarding`] | frames and links to peers, on both sides |
+//! | [`execution`] | running a command here: shard locks, lease, memory; workers |
+//! | [`transactions`] | coordinator, participant, key locks, recovery |
+//! | [`scripts`] | where a script runs; the script cache and libraries |
+//! | [`blocking`] | clients that wait for data or for replicas |
+//! | [`scatter`] | commands that are split among nodes, and not atomic |
+//! | [`copies`] | commands that run on fetched values |
+//! | [`compat`] | what may be used beside nodes of an earlier release |
+//!
+//! A module keeps its state private, and its `mod.rs` lists the types that it offers to the others. An operation that
+//! involves several modules is a method of [`Router`], in the module that is responsible for it.
+//!
+//! Replies of a connection leave in the order of its requests, because the session reserves a [`ReplySlot`] for each.
+//! Requests of one connection for one shard also run in that order.
+
+mod blocking;
+mod compat;
+mod copies;
+mod execution;
+mod forwarding;
+mod meter;
+mod outbox;
+mod request;
+mod routing;
+mod scatter;
+mod scripts;
+mod shared;
+#[cfg(test)]
+mod tests;
+mod transactions;
+mod turn;
+
+use std::sync::Arc;
+
+use ringfort_cluster::ShardId;
+use smallvec::SmallVec;
+
+use self::{
+    blocking::{Lines, ReadyQueue, Watermarks},
+    copies::Copies,
+    execution::{Deferred, Execution},
+    forwarding::{Callers, Fence},
+    meter::Meter,
+    outbox::Outbox,
+    request::OwnedRequest,
+    routing::{LeaseWatch, Routes, Scheduler, Table},
+    scripts::Scripts,
+    transactions::Transactions,
+    turn::Turn,
+};
+pub use self::{
+    blocking::{WaitFor, WatermarkSet},
+    execution::{Batch, Executed, Seen, is_walk, workers},
+    forwarding::{Flush, Links, PeerLink, Publisher, frame, frame::LogPositions, reports_stalled},
+    outbox::{Completion, Output, PeerCompletion, Wakeups},
+    request::{ReplySlot, ReplyTo, Request},
+    routing::{PendingId, Place},
+    scatter::slot_rule,
+    scripts::{Trace, TraceLevel},
+    shared::Shared,
+    transactions::ScriptGroup,
+};
+use crate::{
+    config::Settings,
+    env::{Now, random::Dice},
+    node::Node,
+    store::Key,
+};
+
+/// Identifies a connection of one event loop, of a client or of a peer. Never reused.
+pub type ConnKey = u64;
+
+/// The index of a peer in [`Links`].
+pub type PeerIndex = u16;
+
+/// The keys of one command.
+pub type Keys<'a> = SmallVec<[Key<'a>; 2]>;
+
+/// Most commands with several keys need no more shards than this, so lists of shards have room for as many inline.
+const USUAL_SHARDS: usize = 16;
+
+/// The shards of one command.
+type ShardIds = SmallVec<[ShardId; USUAL_SHARDS]>;
+
+/// Ticks between two comparisons of this node's function libraries with a peer's.
+const LIBRARY_TICKS: u64 = 10;
+
+/// The router of one event loop, or of one worker.
+pub struct Router {
+    node: Arc<Node>,
+    shared: Arc<Shared>,
+    /// The index of the event loop.
+    index: usize,
+    /// The settings and the time as of this turn.
+    settings: Arc<Settings>,
+    now: Now,
+    rng: Dice,
+    turn: Turn,
+    meter: Meter,
+    outbox: Outbox,
+
+    // Routing.
+    routes: Routes,
+    pending: Table,
+    scheduler: Scheduler,
+    lease_watch: LeaseWatch,
+
+    // Forwarding.
+    links: Links,
+    callers: Callers,
+    fence: Fence,
+
+    // Execution.
+    execution: Execution,
+    deferred: Deferred,
+
+    // Blocking.
+    waiters: ReadyQueue,
+    lines: Lines,
+    watermarks: Watermarks,
+
+    transactions: Transactions,
+    scripts: Scripts,
+    copies: Copies,
+}
+
+impl Router {
+    /// Creates the router of event loop `index`, with the topology that its node has applied.
+    pub fn new(node: Arc<Node>, shared: Arc<Shared>, index: usize, seed: u64) -> Self {
+        let mut router = Self {
+            shared,
+            index,
+            settings: node.config.load(),
+            now: Now::of(&*node.clock),
+            rng: Dice::new(seed),
+            turn: Turn::default(),
+            meter: Meter::new(&node),
+            outbox: Outbox::default(),
+            routes: Routes::new(node.topology.load_full(), node.store.shards()),
+            pending: Table::default(),
+            scheduler: Scheduler::default(),
+            lease_watch: LeaseWatch::default(),
+            links: Links::new(node.member()),
+            callers: Callers::default(),
+            fence: Fence::default(),
+            execution: Execution::default(),
+            deferred: Deferred::default(),
+            waiters: ReadyQueue::default(),
+            lines: Lines::default(),
+            watermarks: Watermarks::default(),
+            transactions: Transactions::default(),
+            scripts: Scripts::default(),
+            copies: Copies::default(),
+            node,
+        };
+        router.update_routes();
+        router
+    }
+
+    /// The state that all threads of the node share.
+    #[inline]
+    pub fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    /// The settings as of this turn.
+    #[inline]
+    pub fn settings(&self) -> &Arc<Settings> {
+        &self.settings
+    }
+
+    /// The time of this turn.
+    #[inline]
+    pub fn now(&self) -> Now {
+        self.now
+    }
+
+    /// Does the periodic work. The event loop calls this ten times a second, and counts the calls in `tick`.
+    pub fn handle_tick(&mut self, tick: u64) {
+        self.watch_lease();
+        self.publish_stats();
+        self.close_departed_links();
+        self.maintain_links();
+        self.settle_transactions();
+        self.retry_timed();
+        self.advance_all_lines();
+        // The first loop does the work for the whole node. A cluster of format 1 has none of it.
+        if self.index == 0 && !self.topology().is_mixed() {
+            self.send_pubsub_updates();
+            self.recover_transactions();
+            if tick.is_multiple_of(LIBRARY_TICKS) {
+                self.sync_libraries();
+            }
+        }
+    }
+
+    /// Retries the requests that wait for a shard, a key or a replica. See [`Wakeups::retry`].
+    pub fn handle_retry(&mut self) {
+        self.retry_held();
+        self.check_replica_waits();
+    }
+}

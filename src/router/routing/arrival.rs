@@ -1,0 +1,134 @@
+//! When a request arrived, and for how long it may be held.
+
+use std::time::Duration;
+
+use ringfort_cluster::{Version, lease::BootTime};
+
+/// How long a request is held before it is refused. Longer than an orphaned shard waits for a node that has its data.
+pub(in crate::router) const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long one part of a request waits for its shard once another part has data. A switch or a failover usually takes
+/// less.
+const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The facts about a request's arrival. They stay with it when it is forwarded, returned and held again.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::router) struct Arrival {
+    /// Its position among all requests of this event loop.
+    sequence: u64,
+    /// When it reached the cluster, in nanoseconds of this machine's boot clock. Not a [`BootTime`], because it is negative
+    /// if the request reached another node before this machine booted.
+    since: i64,
+    /// When it is refused if it is still held. Does not apply to a request that may block.
+    hold_deadline: BootTime,
+    /// The version of the topology by which a peer has routed it.
+    routed_by: Version,
+    /// See [`Arrival::for_last_attempt`].
+    is_last_attempt: bool,
+    /// It is a read, and a node has failed while running it.
+    has_failed: bool,
+    /// A peer has sent it, and its client has no earlier request in flight for its shards.
+    is_independent: bool,
+}
+
+impl Arrival {
+    pub(super) fn new(sequence: u64, now: BootTime) -> Self {
+        Self {
+            sequence,
+            since: now.0.cast_signed(),
+            hold_deadline: now + HOLD_TIMEOUT,
+            routed_by: Version(0),
+            is_last_attempt: false,
+            has_failed: false,
+            is_independent: false,
+        }
+    }
+
+    pub(super) fn sequence(self) -> u64 {
+        self.sequence
+    }
+
+    /// When the request reached the cluster, in nanoseconds of the boot clock. May be negative.
+    pub(in crate::router) fn since(self) -> i64 {
+        self.since
+    }
+
+    /// How long the request has been in the cluster.
+    pub(super) fn elapsed(self, now: BootTime) -> Duration {
+        Duration::from_nanos(self.age(now.0))
+    }
+
+    /// [`Arrival::elapsed`] in nanoseconds, as frames carry it.
+    pub(in crate::router) fn age(self, now: u64) -> u64 {
+        u64::try_from(now.cast_signed().saturating_sub(self.since)).unwrap_or(0)
+    }
+
+    /// Backdates a request that has spent `nanos` on other nodes.
+    pub(in crate::router) fn aged(self, nanos: u64) -> Self {
+        Self { since: self.since.saturating_sub(i64::try_from(nanos).unwrap_or(i64::MAX)), ..self }
+    }
+
+    /// Gives a step the age of its task.
+    pub(super) fn with_age_of(self, task: Self) -> Self {
+        Self { since: task.since, ..self }
+    }
+
+    /// Whether the request has been held for too long.
+    pub(super) fn is_overdue(self, now: BootTime) -> bool {
+        now >= self.hold_deadline
+    }
+
+    /// Lets the request be held for the full timeout from `now`.
+    pub(super) fn extend_hold(&mut self, now: BootTime) {
+        self.hold_deadline = now + HOLD_TIMEOUT;
+    }
+
+    /// Records the version of the topology by which a peer has routed the request.
+    pub(in crate::router) fn by(self, version: Version) -> Self {
+        Self { routed_by: version, ..self }
+    }
+
+    pub(super) fn routed_by(self) -> Version {
+        self.routed_by
+    }
+
+    /// Marks a request that need not wait for earlier requests of its link.
+    pub(in crate::router) fn independent(self) -> Self {
+        Self { is_independent: true, ..self }
+    }
+
+    pub(super) fn is_independent(self) -> bool {
+        self.is_independent
+    }
+
+    /// Records that a node has failed while running this read. Returns `None` for the second failure, since the read may be
+    /// the cause.
+    pub(in crate::router) fn after_failure(self) -> Option<Self> {
+        (!self.has_failed).then_some(Self { has_failed: true, ..self })
+    }
+
+    /// Marks a request that runs once and does not block. Its reply is null unless its shard is served within
+    /// [`LAST_ATTEMPT_TIMEOUT`] from `now`, which is in nanoseconds of the boot clock.
+    pub(in crate::router) fn for_last_attempt(self, now: u64) -> Self {
+        Self { hold_deadline: BootTime(now) + LAST_ATTEMPT_TIMEOUT, is_last_attempt: true, ..self }
+    }
+
+    /// See [`Arrival::for_last_attempt`].
+    pub(in crate::router) fn is_last_attempt(self) -> bool {
+        self.is_last_attempt
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_older_than_the_boot_clock_keep_their_order() {
+        let arrival = Arrival::new(1, BootTime(5));
+        assert!(arrival.aged(3_600).since() < arrival.aged(60).since());
+        assert_eq!(arrival.aged(3_600).age(10), 3_605);
+        assert_eq!(arrival.aged(u64::MAX).aged(u64::MAX).since(), i64::MIN);
+        assert_eq!(arrival.age(2), 0);
+    }
+}

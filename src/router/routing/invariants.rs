@@ -1,0 +1,31 @@
+//! Checks that the pending table and the links agree. Builds with debug assertions do so ten times a second.
+
+use super::pending::State;
+use crate::router::Router;
+
+/// A larger table is not checked, because that would stall the loop.
+const CHECKED_REQUESTS: usize = 2_000;
+
+impl Router {
+    /// Panics if a request could be lost, answered twice, or overtaken.
+    pub(in crate::router) fn check_invariants(&self) {
+        if self.pending.iter().nth(CHECKED_REQUESTS).is_some() {
+            return;
+        }
+        self.pending.check_invariants();
+        let mut unanswered = vec![0; self.links.count()];
+        for (id, pending) in self.pending.iter() {
+            match pending.state() {
+                State::Sent(sent) => {
+                    unanswered[usize::from(sent.peer)] += 1;
+                    assert!(self.links[sent.peer].is_connected(), "a request is on a dropped link");
+                }
+                State::InDoubt(doubt) => {
+                    assert!(self.is_listed_in_doubt(id, *doubt), "a request in doubt is never resolved");
+                }
+                _ => {}
+            }
+        }
+        assert!(self.links.iter().map(|link| link.unanswered()).eq(unanswered));
+    }
+}

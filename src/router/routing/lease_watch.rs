@@ -1,0 +1,78 @@
+//! Detects that this node is cut off from the cluster.
+//!
+//! A node that has been without its lease for long no longer knows the primaries, and cannot learn them. It refuses held
+//! requests, and closes links with overdue replies. A node that has never had a lease does not count as cut off, because
+//! the other nodes may be starting too.
+
+use std::time::Duration;
+
+use ringfort_cluster::lease::BootTime;
+
+use super::pending::State;
+use crate::router::Router;
+
+/// How long after the loss of its lease a node counts as cut off. A node that starts a new incarnation gets a lease sooner.
+/// A node that reaches no quorum of the Raft group may not.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
+
+/// Tracks for how long this node has been without its lease.
+#[derive(Debug, Default)]
+pub(in crate::router) struct LeaseWatch {
+    state: LeaseState,
+}
+
+/// The lease as of the last tick.
+#[derive(Clone, Copy, Debug, Default)]
+enum LeaseState {
+    #[default]
+    NeverHeld,
+    Held,
+    LostAt(BootTime),
+}
+
+impl LeaseWatch {
+    fn handle_lease_held(&mut self) {
+        self.state = LeaseState::Held;
+    }
+
+    fn handle_lease_missing(&mut self, now: BootTime) {
+        if matches!(self.state, LeaseState::Held) {
+            self.state = LeaseState::LostAt(now);
+        }
+    }
+
+    fn is_long_lost(&self, now: BootTime) -> bool {
+        matches!(self.state, LeaseState::LostAt(lost) if now.since(lost) >= CUT_OFF_AFTER)
+    }
+}
+
+impl Router {
+    /// Samples the lease, and closes the links with overdue replies if this node is cut off. Call this several times a
+    /// second.
+    pub fn watch_lease(&mut self) {
+        let now = self.now.instant();
+        if self.node.lease.holds(self.now.boot) {
+            self.lease_watch.handle_lease_held();
+        } else {
+            self.lease_watch.handle_lease_missing(now);
+        }
+        if !self.is_cut_off() {
+            return;
+        }
+        for (_, pending) in self.pending.iter() {
+            // No reply is due for a request that is blocked at the peer.
+            if let State::Sent(sent) = pending.state()
+                && !sent.waits
+                && pending.arrival.elapsed(now) >= CUT_OFF_AFTER
+            {
+                self.links[sent.peer].close();
+            }
+        }
+    }
+
+    /// Whether this node has been without a lease for longer than a failover takes.
+    pub(in crate::router) fn is_cut_off(&self) -> bool {
+        // The lease may have been renewed since the last sample.
+        !self.node.lease.holds(self.now.boot) && self.lease_watch.is_long_lost(self.now.instant())
+    }
+}

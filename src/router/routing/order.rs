@@ -1,0 +1,112 @@
+//! The order of a connection's requests for each shard.
+//!
+//! While a request is at a peer or held, a later one for the same shard follows it on the same link, or is held behind it.
+//! So it is enough to know, for each connection and shard, how many requests are in flight and where they are.
+
+use std::collections::HashMap;
+
+use ringfort_cluster::ShardId;
+use rustc_hash::FxBuildHasher;
+
+use crate::{
+    router::{ConnKey, PeerIndex, Place, Request, Router},
+    store::Key,
+};
+
+/// The requests in flight, by connection and shard.
+#[derive(Debug, Default)]
+pub(super) struct Order(HashMap<(ConnKey, ShardId), InFlight, FxBuildHasher>);
+
+/// The unanswered requests of one connection for one shard.
+#[derive(Clone, Copy, Debug, Default)]
+struct InFlight {
+    /// The number of requests that have been dispatched.
+    dispatched: u32,
+    /// The location of the request that was dispatched last.
+    location: Location,
+    /// The number of requests that are held.
+    held: u32,
+}
+
+/// The location of a request that later ones must not overtake.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Location {
+    /// On the link to this peer. Later requests may follow it on that link.
+    Link(PeerIndex),
+    /// On several nodes, or in doubt. No request may follow it.
+    #[default]
+    Barrier,
+    /// Held on this node.
+    Held,
+}
+
+impl Order {
+    /// Whether no connection has a request in flight.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a connection has a request in flight for a shard.
+    pub(super) fn contains(&self, conn: ConnKey, shard: ShardId) -> bool {
+        self.0.contains_key(&(conn, shard))
+    }
+
+    /// Counts a request for `shards` that has reached `location`.
+    pub(super) fn enter(&mut self, conn: ConnKey, shards: &[ShardId], location: Location) {
+        for shard in shards {
+            let entry = self.0.entry((conn, *shard)).or_default();
+            if location == Location::Held {
+                entry.held += 1;
+            } else {
+                entry.dispatched += 1;
+                entry.location = location;
+            }
+        }
+    }
+
+    /// Reverts [`Order::enter`].
+    pub(super) fn leave(&mut self, conn: ConnKey, shards: &[ShardId], location: Location) {
+        for shard in shards {
+            debug_assert!(self.contains(conn, *shard), "a request leaves the order twice");
+            let Some(entry) = self.0.get_mut(&(conn, *shard)) else { continue };
+            let count = if location == Location::Held { &mut entry.held } else { &mut entry.dispatched };
+            *count = count.saturating_sub(1);
+            if entry.dispatched == 0 && entry.held == 0 {
+                self.0.remove(&(conn, *shard));
+            }
+        }
+    }
+
+    /// Whether a request for `shards` that goes to `place` could overtake one that was dispatched elsewhere.
+    pub(super) fn would_overtake(&self, conn: ConnKey, shards: &[ShardId], place: Place) -> bool {
+        let can_follow =
+            |location| matches!((location, place), (Location::Link(link), Place::Peer(peer)) if link == peer);
+        self.in_flight(conn, shards).any(|earlier| earlier.dispatched > 0 && !can_follow(earlier.location))
+    }
+
+    fn has_held(&self, conn: ConnKey, shards: &[ShardId]) -> bool {
+        self.in_flight(conn, shards).any(|earlier| earlier.held > 0)
+    }
+
+    fn in_flight(&self, conn: ConnKey, shards: &[ShardId]) -> impl Iterator<Item = &InFlight> {
+        shards.iter().filter_map(move |shard| self.0.get(&(conn, *shard)))
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Router {
+    /// Whether a new request must be held, because at `place` it could overtake an earlier request of its connection for
+    /// one of its shards.
+    pub fn must_queue(&self, conn: ConnKey, request: &Request<'_>, keys: &[Key<'_>], place: Place) -> bool {
+        let order = self.pending.order();
+        if order.is_empty() {
+            return false;
+        }
+        let shards = self.needed(request, keys);
+        order.has_held(conn, &shards) || order.would_overtake(conn, &shards, place)
+    }
+}

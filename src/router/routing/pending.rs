@@ -1,0 +1,610 @@
+//! The table of the requests that one event loop has not answered yet.
+//!
+//! Each request has a reply target and a [`State`]. Only [`Table::set_state`] changes the state, and it updates all counters
+//! and indices. So a request can be forwarded, returned and held in any order.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    mem,
+    sync::Arc,
+};
+
+use ringfort_cluster::{ShardId, lease::BootTime};
+use rustc_hash::FxBuildHasher;
+use slab::Slab;
+use smallvec::SmallVec;
+
+use super::{
+    arrival::Arrival,
+    order::{Location, Order},
+    task::{Successors, Task},
+    waits::WaitEnd,
+};
+use crate::{
+    commands::Run,
+    router::{
+        ConnKey, OwnedRequest, PeerIndex, ReplyTo,
+        blocking::{Goals, Waiter},
+        forwarding::{Doubt, Permit},
+    },
+    store::Store,
+};
+
+/// An empty table keeps room for this many requests.
+const CAPACITY_KEPT: usize = 4096;
+
+/// Identifies a pending request of one event loop. It is reused once the request is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct PendingId(pub(in crate::router) u32);
+
+/// The state of a pending request.
+#[derive(Debug)]
+pub(in crate::router) enum State {
+    /// The router is dispatching it.
+    Dispatching,
+    /// It is held, because no node can run it yet.
+    Held,
+    /// It has been forwarded to a peer.
+    Sent(Sent),
+    /// It was forwarded on a connection that broke, and may have run.
+    InDoubt(Doubt),
+    /// It is blocked on keys of this node.
+    Blocked(Arc<Waiter>),
+    /// It waits for replicas to acknowledge writes.
+    Unreplicated(Box<Goals>),
+    /// It runs as a task.
+    Task(Task),
+}
+
+/// A request that has been forwarded.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::router) struct Sent {
+    pub(in crate::router) peer: PeerIndex,
+    /// The offset of its frame in the stream to the peer.
+    pub(in crate::router) at: u64,
+    /// The peer has reported the request as waiting.
+    pub(in crate::router) waits: bool,
+}
+
+impl State {
+    /// The location of a request in this state, or `None` if later requests of its connection may overtake it.
+    fn location(&self) -> Option<Location> {
+        match self {
+            Self::Held => Some(Location::Held),
+            Self::Sent(sent) => Some(Location::Link(sent.peer)),
+            Self::InDoubt(_) => Some(Location::Barrier),
+            Self::Task(task) if task.successors() == Successors::Nothing => Some(Location::Barrier),
+            Self::Dispatching | Self::Blocked(_) | Self::Unreplicated(_) | Self::Task(_) => None,
+        }
+    }
+}
+
+/// A request that is not answered yet.
+#[derive(Debug)]
+pub(in crate::router) struct Pending {
+    /// Change it only through [`Table::detach`], since the table indexes it.
+    pub(in crate::router) reply_to: ReplyTo,
+    pub(in crate::router) request: Arc<OwnedRequest>,
+    pub(in crate::router) arrival: Arrival,
+    /// The shards for which it is ordered among the requests of its connection.
+    pub(in crate::router) shards: SmallVec<[ShardId; 2]>,
+    /// Why its wait is to end, once that has been requested.
+    pub(in crate::router) ending: Option<WaitEnd>,
+    /// A node may have run it without confirming that.
+    pub(in crate::router) may_have_run: bool,
+    /// The permit of the link on which it arrived. A step has the permit of its task.
+    pub(in crate::router) permit: Option<Arc<Permit>>,
+    state: State,
+    conn: Option<ConnKey>,
+    /// When its wait times out.
+    deadline: Option<BootTime>,
+    /// Bytes of its arguments.
+    bytes: usize,
+    /// Bytes of the partial replies that its task holds.
+    partial_bytes: usize,
+    /// It has been held at least once.
+    was_held: bool,
+    pinned_peer: Option<PeerIndex>,
+}
+
+impl Pending {
+    /// Creates a request in [`State::Dispatching`] that takes no part in the order of a connection.
+    pub(super) fn new(
+        reply_to: ReplyTo,
+        request: Arc<OwnedRequest>,
+        arrival: Arrival,
+        permit: Option<Arc<Permit>>,
+    ) -> Self {
+        Self {
+            reply_to,
+            bytes: request.args.capacity(),
+            request,
+            arrival,
+            shards: SmallVec::new(),
+            ending: None,
+            may_have_run: false,
+            permit,
+            state: State::Dispatching,
+            conn: None,
+            deadline: None,
+            partial_bytes: 0,
+            was_held: false,
+            pinned_peer: None,
+        }
+    }
+
+    /// Orders a new request among those of `conn` for `shards`.
+    pub(super) fn order_with(&mut self, conn: ConnKey, shards: SmallVec<[ShardId; 2]>) {
+        debug_assert!(self.conn.is_none() && matches!(self.state, State::Dispatching));
+        self.conn = Some(conn);
+        self.shards = shards;
+    }
+
+    /// The connection among whose requests this one is ordered.
+    pub(in crate::router) fn conn(&self) -> Option<ConnKey> {
+        self.conn
+    }
+
+    pub(in crate::router) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The task, if the request runs as one.
+    pub(super) fn task(&self) -> Option<&Task> {
+        match &self.state {
+            State::Task(task) => Some(task),
+            _ => None,
+        }
+    }
+
+    /// Whether the request is a task whose steps take its place in the order of its connection.
+    fn is_split(&self) -> bool {
+        self.task().is_some_and(|task| task.successors() == Successors::Parts)
+    }
+
+    /// The peer that must run the request, regardless of its keys.
+    pub(super) fn pinned_peer(&self) -> Option<PeerIndex> {
+        self.pinned_peer
+    }
+
+    pub(super) fn pin_to(&mut self, peer: PeerIndex) {
+        self.pinned_peer = Some(peer);
+    }
+
+    /// Records that the request is held. Returns whether this is the first time.
+    pub(super) fn mark_held(&mut self) -> bool {
+        !mem::replace(&mut self.was_held, true)
+    }
+
+    /// Notes that the peer to which the request was sent has reported it as waiting.
+    pub(in crate::router) fn note_waits_at_peer(&mut self) {
+        match &mut self.state {
+            State::Sent(sent) => sent.waits = true,
+            State::InDoubt(doubt) => doubt.waits = true,
+            _ => {}
+        }
+    }
+
+    /// Records why the wait is to end. Returns `false` if an earlier reason takes precedence.
+    ///
+    /// Any reason replaces [`WaitEnd::Served`], since the last attempt may still be waiting. [`WaitEnd::Gone`] replaces any
+    /// reason.
+    pub(super) fn try_set_ending(&mut self, ending: WaitEnd) -> bool {
+        let applies = matches!(self.ending, None | Some(WaitEnd::Served)) || ending == WaitEnd::Gone;
+        if applies {
+            self.ending = Some(ending);
+        }
+        applies
+    }
+
+    /// Keeps a held request from blocking. It still runs if its shard is served soon, and is answered with or without data.
+    pub(super) fn make_last_attempt(&mut self, now: BootTime) {
+        Arc::make_mut(&mut self.request).waits = false;
+        if !self.arrival.is_last_attempt() {
+            self.arrival = self.arrival.for_last_attempt(now.0);
+        }
+    }
+
+    /// The reply if the wait ends before any node could run the request.
+    pub(in crate::router) fn ended(&self, ending: WaitEnd) -> Vec<u8> {
+        match self.request.command.run {
+            // No replica is known to have acknowledged the writes.
+            Run::Replicated => b":0\r\n".to_vec(),
+            _ => ending.reply(self.request.resp),
+        }
+    }
+}
+
+/// A request that has left the table.
+pub(super) struct Removed {
+    pub(super) reply_to: ReplyTo,
+    pub(super) request: Arc<OwnedRequest>,
+    pub(super) state: State,
+}
+
+/// The pending requests of one event loop, with their counters and indices.
+#[derive(Debug, Default)]
+pub(in crate::router) struct Table {
+    requests: Slab<Pending>,
+    /// The sequence number of the latest arrival.
+    last_sequence: u64,
+    /// Bytes of the arguments and the partial replies of all requests.
+    bytes: usize,
+    /// Bytes of partial replies, by connection. No entry is 0.
+    partial_bytes: HashMap<ConnKey, usize, FxBuildHasher>,
+
+    // By state.
+    /// The requests in [`State::Held`], by sequence number.
+    held: BTreeMap<u64, PendingId>,
+    held_bytes: usize,
+    sent: usize,
+    tasks: usize,
+    blocked: usize,
+    blocked_bytes: usize,
+    unreplicated: BTreeSet<PendingId>,
+    order: Order,
+
+    /// For each client connection, its request that may wait for data or for replicas.
+    client_waits: HashMap<ConnKey, PendingId, FxBuildHasher>,
+    deadlines: BTreeSet<(BootTime, PendingId)>,
+    /// The requests of peers, by connection and by the peer's number for them.
+    peer_requests: BTreeMap<(ConnKey, u32), PendingId>,
+}
+
+/// Requests and their states.
+impl Table {
+    pub(in crate::router) fn get(&self, id: PendingId) -> Option<&Pending> {
+        self.requests.get(id.0 as usize)
+    }
+
+    pub(in crate::router) fn get_mut(&mut self, id: PendingId) -> Option<&mut Pending> {
+        self.requests.get_mut(id.0 as usize)
+    }
+
+    pub(in crate::router) fn iter(&self) -> impl Iterator<Item = (PendingId, &Pending)> {
+        self.requests.iter().map(|(id, pending)| (PendingId(id as u32), pending))
+    }
+
+    /// The task of a request, if it runs as one.
+    pub(super) fn task(&self, id: PendingId) -> Option<&Task> {
+        self.get(id)?.task()
+    }
+
+    pub(super) fn task_mut(&mut self, id: PendingId) -> Option<&mut Task> {
+        match &mut self.get_mut(id)?.state {
+            State::Task(task) => Some(task),
+            _ => None,
+        }
+    }
+
+    /// Assigns the next sequence number to a request that arrives at `now`.
+    pub(super) fn next_arrival(&mut self, now: BootTime) -> Arrival {
+        self.last_sequence += 1;
+        Arrival::new(self.last_sequence, now)
+    }
+
+    pub(super) fn insert(&mut self, pending: Pending) -> PendingId {
+        debug_assert!(matches!(pending.state, State::Dispatching), "a new request has a state");
+        self.bytes += pending.bytes;
+        let reply_to = pending.reply_to;
+        let id = PendingId(self.requests.insert(pending) as u32);
+        if let ReplyTo::Peer { conn, id: number } = reply_to {
+            self.peer_requests.insert((conn, number), id);
+        }
+        id
+    }
+
+    /// Removes a request from the table and all its indices.
+    pub(super) fn remove(&mut self, id: PendingId) -> Option<Removed> {
+        self.leave_state(id);
+        let pending = self.requests.try_remove(id.0 as usize)?;
+        self.release_bytes(&pending);
+        if let Some(deadline) = pending.deadline {
+            self.deadlines.remove(&(deadline, id));
+        }
+        match pending.reply_to {
+            ReplyTo::Client { conn, .. } if self.client_wait(conn) == Some(id) => {
+                self.client_waits.remove(&conn);
+            }
+            ReplyTo::Peer { conn, id: number } => _ = self.peer_requests.remove(&(conn, number)),
+            _ => {}
+        }
+        Some(Removed { reply_to: pending.reply_to, request: pending.request, state: pending.state })
+    }
+
+    /// Changes the state of a request, and returns the previous one. Returns `state` if there is no such request.
+    pub(super) fn set_state(&mut self, id: PendingId, state: State) -> State {
+        self.leave_state(id);
+        let Some(pending) = self.requests.get_mut(id.0 as usize) else { return state };
+        let previous = mem::replace(&mut pending.state, state);
+        match &pending.state {
+            State::Dispatching | State::InDoubt(_) => {}
+            State::Held => {
+                let other = self.held.insert(pending.arrival.sequence(), id);
+                assert!(other.is_none(), "two requests have the same place in the order");
+                self.held_bytes += pending.bytes;
+            }
+            State::Sent(_) => self.sent += 1,
+            State::Blocked(waiter) => {
+                self.blocked += 1;
+                self.blocked_bytes += waiter.bytes();
+            }
+            State::Unreplicated(_) => _ = self.unreplicated.insert(id),
+            State::Task(_) => self.tasks += 1,
+        }
+        if let (Some(conn), Some(location)) = (pending.conn, pending.state.location()) {
+            self.order.enter(conn, &pending.shards, location);
+        }
+        previous
+    }
+
+    /// Removes a request from the counters and indices of its current state.
+    fn leave_state(&mut self, id: PendingId) {
+        let Some(pending) = self.requests.get(id.0 as usize) else { return };
+        match &pending.state {
+            State::Dispatching | State::InDoubt(_) => {}
+            State::Held => {
+                self.held.remove(&pending.arrival.sequence());
+                self.held_bytes -= pending.bytes;
+            }
+            State::Sent(_) => self.sent -= 1,
+            State::Blocked(waiter) => {
+                self.blocked -= 1;
+                self.blocked_bytes -= waiter.bytes();
+            }
+            State::Unreplicated(_) => _ = self.unreplicated.remove(&id),
+            State::Task(_) => self.tasks -= 1,
+        }
+        if let (Some(conn), Some(location)) = (pending.conn, pending.state.location()) {
+            self.order.leave(conn, &pending.shards, location);
+        }
+    }
+
+    /// The held requests, by sequence number.
+    pub(super) fn held(&self) -> &BTreeMap<u64, PendingId> {
+        &self.held
+    }
+
+    /// Bytes of the arguments of the held requests.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Whether any request is in [`State::Sent`].
+    pub(super) fn has_sent(&self) -> bool {
+        self.sent > 0
+    }
+
+    pub(super) fn task_count(&self) -> usize {
+        self.tasks
+    }
+
+    /// The number of requests that are blocked on keys of this node, and their bytes.
+    pub(in crate::router) fn blocked(&self) -> (usize, usize) {
+        (self.blocked, self.blocked_bytes)
+    }
+
+    /// The requests that wait for replicas.
+    pub(in crate::router) fn unreplicated(&self) -> &BTreeSet<PendingId> {
+        &self.unreplicated
+    }
+}
+
+/// The order of a connection's requests.
+impl Table {
+    pub(super) fn order(&self) -> &Order {
+        &self.order
+    }
+
+    /// The connection among whose requests a new request with this reply target is ordered.
+    pub(super) fn ordering_connection(&self, reply_to: ReplyTo) -> Option<ConnKey> {
+        match reply_to {
+            ReplyTo::Client { conn, .. } | ReplyTo::Peer { conn, .. } => Some(conn),
+            // Other tasks are ordered as a whole, so their steps are not.
+            ReplyTo::Task { task, .. } => self.get(task).filter(|task| task.is_split())?.conn,
+            ReplyTo::Nobody => None,
+        }
+    }
+
+    /// Whether a connection has a request in flight for a shard.
+    pub(in crate::router) fn has_request_for(&self, conn: ConnKey, shard: ShardId) -> bool {
+        self.order.contains(conn, shard)
+    }
+
+    /// Whether a request is a command on data whose connection has nothing else in flight for its shards. The owner sees
+    /// only the link, and would otherwise queue it behind requests of other clients that are throttled or wait for a
+    /// reserved key.
+    pub(in crate::router) fn is_independent(&self, pending: &Pending) -> bool {
+        matches!(pending.request.command.run, Run::Data(_))
+            && !pending.request.as_request().may_wait()
+            && pending
+                .conn
+                .is_some_and(|conn| pending.shards.iter().all(|shard| !self.order.contains(conn, *shard)))
+    }
+
+    /// Preserves the order while keys change their slots. In addition to its original shards, each request is ordered for
+    /// the shards that its keys have under the current and the next slot rule.
+    pub(super) fn handle_slot_rules(&mut self, store: &Store) {
+        for (_, pending) in &mut self.requests {
+            let Some(conn) = pending.conn else { continue };
+            let request = pending.request.as_request();
+            let names = request.command.names(request.args);
+            let mut added: SmallVec<[ShardId; 2]> = names.flat_map(|name| store.shards_of(name)).collect();
+            added.retain(|shard| !pending.shards.contains(shard));
+            added.sort_unstable();
+            added.dedup();
+            if let Some(location) = pending.state.location() {
+                self.order.enter(conn, &added, location);
+            }
+            pending.shards.extend(added);
+        }
+    }
+}
+
+/// Reply targets.
+impl Table {
+    /// The requests of a peer's connection, each with the peer's number for it.
+    pub(in crate::router) fn requests_of(&self, conn: ConnKey) -> Vec<(u32, PendingId)> {
+        self.peer_requests_of(conn).collect()
+    }
+
+    /// Whether a peer's connection has pending requests.
+    pub(in crate::router) fn has_requests_of(&self, conn: ConnKey) -> bool {
+        self.peer_requests_of(conn).next().is_some()
+    }
+
+    fn peer_requests_of(&self, conn: ConnKey) -> impl Iterator<Item = (u32, PendingId)> {
+        self.peer_requests.range((conn, 0)..=(conn, u32::MAX)).map(|((_, number), id)| (*number, *id))
+    }
+
+    /// The request to which a peer has given this number.
+    pub(in crate::router) fn of_peer(&self, conn: ConnKey, number: u32) -> Option<PendingId> {
+        self.peer_requests.get(&(conn, number)).copied()
+    }
+
+    /// Takes the reply target of a request, whose reply is then dropped.
+    pub(in crate::router) fn detach(&mut self, id: PendingId) -> Option<ReplyTo> {
+        let reply_to = mem::replace(&mut self.get_mut(id)?.reply_to, ReplyTo::Nobody);
+        if let ReplyTo::Peer { conn, id: number } = reply_to {
+            self.peer_requests.remove(&(conn, number));
+        }
+        Some(reply_to)
+    }
+}
+
+/// Waiting clients and deadlines.
+impl Table {
+    /// Registers a request as the one on which its client waits. Does nothing unless the reply goes to a client.
+    pub(super) fn start_client_wait(&mut self, id: PendingId, deadline: Option<BootTime>) {
+        if let Some(ReplyTo::Client { conn, .. }) = self.get(id).map(|pending| pending.reply_to) {
+            self.client_waits.insert(conn, id);
+            self.set_deadline(id, deadline);
+        }
+    }
+
+    /// The request on which a client waits.
+    pub(super) fn client_wait(&self, conn: ConnKey) -> Option<PendingId> {
+        self.client_waits.get(&conn).copied()
+    }
+
+    /// All requests on which clients wait.
+    pub(super) fn client_waits(&self) -> Vec<PendingId> {
+        self.client_waits.values().copied().collect()
+    }
+
+    pub(super) fn set_deadline(&mut self, id: PendingId, deadline: Option<BootTime>) {
+        let Some(pending) = self.get_mut(id) else { return };
+        if let Some(previous) = mem::replace(&mut pending.deadline, deadline) {
+            self.deadlines.remove(&(previous, id));
+        }
+        self.deadlines.extend(deadline.map(|deadline| (deadline, id)));
+    }
+
+    /// The earliest deadline.
+    pub(super) fn poll_timeout(&self) -> Option<BootTime> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Returns the next request whose deadline has passed, and clears that deadline.
+    pub(super) fn poll_expired(&mut self, now: BootTime) -> Option<PendingId> {
+        let &(_, id) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
+        self.set_deadline(id, None);
+        Some(id)
+    }
+}
+
+/// Memory usage.
+impl Table {
+    /// Counts a partial reply that a task has received.
+    pub(super) fn count_partial_reply(&mut self, task: PendingId, bytes: usize) {
+        let Some(pending) = self.get_mut(task) else { return };
+        // A split request keeps all its parts. Other tasks may repeat their steps, so only the largest reply counts.
+        let added = if pending.is_split() { bytes } else { bytes.saturating_sub(pending.partial_bytes) };
+        pending.partial_bytes += added;
+        if let Some(conn) = pending.conn.filter(|_| added > 0) {
+            *self.partial_bytes.entry(conn).or_default() += added;
+        }
+        self.bytes += added;
+    }
+
+    /// Stops counting the bytes of a request that has left the table.
+    fn release_bytes(&mut self, pending: &Pending) {
+        self.bytes -= pending.bytes + pending.partial_bytes;
+        if pending.partial_bytes > 0
+            && let Some(conn) = pending.conn
+            && let Some(bytes) = self.partial_bytes.get_mut(&conn)
+        {
+            *bytes -= pending.partial_bytes;
+            if *bytes == 0 {
+                self.partial_bytes.remove(&conn);
+            }
+        }
+    }
+
+    pub(super) fn partial_bytes_of(&self, conn: ConnKey) -> usize {
+        self.partial_bytes.get(&conn).copied().unwrap_or(0)
+    }
+
+    pub(super) fn connections_with_partial_replies(&self) -> impl Iterator<Item = ConnKey> {
+        self.partial_bytes.keys().copied()
+    }
+
+    /// Bytes of memory that the table and its requests hold.
+    pub(super) fn allocated(&self) -> usize {
+        self.bytes
+            + self.requests.len() * size_of::<OwnedRequest>()
+            + self.requests.capacity() * size_of::<Pending>()
+    }
+
+    /// Frees the room that a burst of requests has left behind.
+    pub(super) fn shrink(&mut self) {
+        if self.requests.is_empty() && self.requests.capacity() > CAPACITY_KEPT {
+            self.requests = Slab::new();
+        }
+    }
+}
+
+/// Consistency checks.
+impl Table {
+    /// Panics if a counter or an index disagrees with the requests. Takes linear time.
+    pub(super) fn check_invariants(&self) {
+        let (mut held, mut blocked) = (0, 0);
+        for (id, pending) in self.iter() {
+            let name = pending.request.command.name;
+            match &pending.state {
+                State::Dispatching => panic!("{name} has no state"),
+                State::Held => {
+                    held += 1;
+                    assert_eq!(self.held.get(&pending.arrival.sequence()), Some(&id));
+                }
+                State::Blocked(_) => blocked += 1,
+                State::Sent(_) | State::InDoubt(_) | State::Unreplicated(_) | State::Task(_) => {}
+            }
+            if let (Some(conn), Some(_)) = (pending.conn, pending.state.location()) {
+                let is_ordered = pending.shards.iter().all(|shard| self.order.contains(conn, *shard));
+                assert!(is_ordered, "a later request may overtake {name}");
+            }
+        }
+        assert_eq!((held, blocked), (self.held.len(), self.blocked));
+        let reply_to = |id: &PendingId| self.get(*id).map(|pending| pending.reply_to);
+        for (conn, id) in &self.client_waits {
+            assert!(matches!(reply_to(id), Some(ReplyTo::Client { conn: client, .. }) if client == *conn));
+        }
+        for (&(conn, number), id) in &self.peer_requests {
+            let expected = ReplyTo::Peer { conn, id: number };
+            assert_eq!(reply_to(id), Some(expected), "a reply would go to another request");
+        }
+        assert!(self.deadlines.iter().all(|(_, id)| self.get(*id).is_some()));
+        assert!(!self.requests.is_empty() || self.order.is_empty());
+    }
+
+    /// The number of requests and index entries, by which tests detect leaks.
+    #[cfg(test)]
+    pub(in crate::router) fn entries(&self) -> usize {
+        self.requests.len()
+            + self.order.len()
+            + self.client_waits.len()
+            + self.deadlines.len()
+            + self.peer_requests.len()
+    }
+}

@@ -1,0 +1,155 @@
+//! Finds the keys and the shards of a request, and decides its [`Place`].
+//!
+//! [`Routes`](super::Routes) knows the place of a set of shards. This file adds the rules for each kind of command.
+
+use ringfort_cluster::ShardId;
+use ringfort_protocol::Args;
+use smallvec::smallvec;
+
+use super::routes::Place;
+use crate::{
+    clients::PortKind,
+    commands::{
+        Command, Run, Spread,
+        external::{External, Reach},
+        generic::on_shards::OnShards,
+        transactions::{request::Transaction, shard::shard_of},
+    },
+    router::{Keys, Request, Router, ShardIds, blocking::replicated},
+    store::{Key, Role},
+};
+
+impl Router {
+    /// The keys of a command, hashed.
+    pub fn keys<'a>(&self, command: &Command, args: Args<'a>) -> Keys<'a> {
+        let key = |index| self.node.store.key(args.at(index));
+        if let Some(index) = command.only_key() {
+            return smallvec![key(index)];
+        }
+        // Each key specification knows its number of keys, so `extend` reserves room once.
+        let mut keys = Keys::new();
+        command.keys.iter().for_each(|spec| keys.extend(spec.indices(args).map(key)));
+        keys
+    }
+
+    /// The place of a request with these keys. Earlier requests may still hold it up: see [`Router::must_queue`].
+    pub fn place(&self, request: &Request<'_>, keys: &[Key<'_>]) -> Place {
+        if matches!(request.command.run, Run::Atomic | Run::Script(_)) {
+            return self.place_atomic(request, keys);
+        }
+        let place = self.routes.place_of(keys.iter().map(|key| self.node.store.shard_of(key.slot)));
+        let Some(place) = place else { return self.place_keyless(request) };
+        match &request.command.run {
+            _ if keys.len() > 1 && place != Place::Wait && self.needs_commit_protocol(request, keys) => {
+                Place::Several
+            }
+            Run::External(external) if place != Place::Wait => self.place_external(request, external, place),
+            // MIGRATE is never forwarded, but clients of the cluster port are redirected to the owner.
+            Run::Migrate if matches!(place, Place::Peer(_)) && request.port == PortKind::Cluster => place,
+            Run::Migrate if place != Place::Wait => Place::Several,
+            _ => place,
+        }
+    }
+
+    /// Whether an atomic command writes to keys of several shards. Each shard has its own log and replicas, so a crash could
+    /// split such a command even if one node serves all of them.
+    fn needs_commit_protocol(&self, request: &Request<'_>, keys: &[Key<'_>]) -> bool {
+        let shard_of = |key: &Key<'_>| self.node.store.shard_of(key.slot);
+        request.command.spread == Spread::Together
+            && request.command.may_write()
+            && !matches!(request.command.run, Run::Migrate)
+            && request.port != PortKind::Cluster
+            && self.has_replicas()
+            && self.can_lock()
+            && keys.iter().any(|key| shard_of(key) != shard_of(&keys[0]))
+    }
+
+    /// The place of a transaction or a script.
+    fn place_atomic(&self, request: &Request<'_>, keys: &[Key<'_>]) -> Place {
+        // A request over several shards cannot wait in those shards for keys that change their slot, so it waits here.
+        if self.routes.has_next_slot_rule() {
+            let rules = self.node.store.slot_rules();
+            if keys.iter().any(|key| rules.moves(key.bytes)) {
+                return Place::Wait;
+            }
+        }
+        let calls = match request.command.run {
+            Run::Atomic => {
+                Transaction::parse(request.args).map(|transaction| transaction.calls).unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        // Commands that manage scripts go to all nodes, outside the transaction.
+        if calls.iter().any(|call| matches!(call.command.run, Run::Scripts(_))) {
+            return Place::Several;
+        }
+        let shards = self.shards_of_calls(&calls, request, keys);
+        let place = self.routes.place_of(shards.iter().copied()).unwrap_or(Place::Here);
+        // If a node fails, the replicas of different shards may have received different parts of the writes. Clients of the
+        // cluster port write to one shard only.
+        let spans_shards = shards.iter().any(|shard| *shard != shards[0]);
+        if place != Place::Wait && spans_shards && self.has_replicas() && request.port != PortKind::Cluster {
+            return Place::Several;
+        }
+        place
+    }
+
+    /// The place of a request that may read keys other than its declared ones, which are at `declared`.
+    fn place_external(&self, request: &Request<'_>, external: &External, declared: Place) -> Place {
+        // Clients of the cluster port are redirected to the owner of the declared keys.
+        if request.port == PortKind::Cluster && matches!(declared, Place::Peer(_)) {
+            return declared;
+        }
+        let reach = (external.reach)(request.args);
+        if self.routes.covers(declared, &reach, &self.node.store) { declared } else { Place::Several }
+    }
+
+    fn place_keyless(&self, request: &Request<'_>) -> Place {
+        // Invalid arguments name no shards, so this node runs the command and refuses it.
+        let shards = match request.command.run {
+            Run::OnShards => OnShards::parse(request.args, self.node.store.shards())
+                .map(|named| named.shards)
+                .unwrap_or_default(),
+            Run::Migrate => return Place::Several,
+            Run::Replicated => replicated::shards(request.args, self.node.store.shards()),
+            Run::InShard(_) => shard_of(request.args, self.node.store.shards()).into_iter().collect(),
+            _ if request.command.spread == Spread::Cursor => return self.place_scan(request),
+            Run::EachShard(_) if request.port != PortKind::Cluster => {
+                (0..self.node.store.shards()).map(ShardId).collect()
+            }
+            // Clients of the cluster port ask each node for its own shards.
+            _ => return Place::Here,
+        };
+        match self.routes.place_of(shards.iter().copied()).unwrap_or(Place::Here) {
+            // Each node gets the list of its shards. The parts are sent together, so all nodes must be reachable.
+            Place::Peer(_) | Place::Several if matches!(request.command.run, Run::EachShard(_)) => {
+                let are_reachable = shards.iter().all(|shard| self.routes.is_reachable(*shard, &self.links));
+                if are_reachable { Place::Several } else { Place::Wait }
+            }
+            place => place,
+        }
+    }
+
+    /// The shards that a request needs: those of its keys, and those of keys that it may derive from their values.
+    pub(in crate::router) fn needed(&self, request: &Request<'_>, keys: &[Key<'_>]) -> ShardIds {
+        if matches!(request.command.run, Run::Atomic) {
+            return self.transaction_shards(request, keys);
+        }
+        let store = &self.node.store;
+        let mut shards: ShardIds = keys.iter().map(|key| store.shard_of(key.slot)).collect();
+        if let Run::External(external) = request.command.run {
+            match (external.reach)(request.args) {
+                Reach::Everything => shards = (0..store.shards()).map(ShardId).collect(),
+                Reach::Slots(slots) => shards.extend(slots.into_iter().map(|slot| store.shard_of(slot))),
+            }
+        }
+        shards
+    }
+
+    /// Whether a request has keys, and this node is the primary or a fully synced replica of all shards that it needs.
+    pub fn has_local_copies(&self, request: &Request<'_>, keys: &[Key<'_>]) -> bool {
+        let role = |shard: &ShardId| self.node.store.lock(*shard).core.role;
+        let has_data = |shard: &ShardId| matches!(role(shard), Role::Replica | Role::Primary);
+        !keys.is_empty() && self.needed(request, keys).iter().all(has_data)
+    }
+}

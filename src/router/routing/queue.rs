@@ -1,0 +1,91 @@
+//! A queue that lets a limited number of tasks proceed, in the order of their arrival.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, VecDeque},
+    rc::{Rc, Weak},
+};
+
+use super::{PendingId, Steps};
+
+/// A task's place in a queue. Dropping it leaves the queue; [`Queue::admit`] then finds room for the next task.
+pub(in crate::router) struct Ticket(Rc<Cell<bool>>);
+
+impl Ticket {
+    /// Whether the task may proceed.
+    pub(in crate::router) fn is_admitted(&self) -> bool {
+        self.0.get()
+    }
+
+    /// Waits until the task may proceed.
+    pub(in crate::router) async fn wait(&self, steps: &Steps) {
+        steps.until(|_| self.is_admitted().then_some(())).await;
+    }
+}
+
+#[derive(Default)]
+pub(in crate::router) struct Queue {
+    admitted: Vec<Weak<Cell<bool>>>,
+    waiting: VecDeque<(PendingId, Weak<Cell<bool>>)>,
+}
+
+impl Queue {
+    pub(in crate::router) fn enter(&mut self, task: PendingId) -> Ticket {
+        let is_admitted = Rc::default();
+        self.waiting.push_back((task, Rc::downgrade(&is_admitted)));
+        Ticket(is_admitted)
+    }
+
+    /// Admits waiting tasks until `limit` are admitted, and returns them. The caller wakes them.
+    pub(in crate::router) fn admit(&mut self, limit: usize) -> Vec<PendingId> {
+        self.admitted.retain(|ticket| ticket.strong_count() > 0);
+        let mut tasks = Vec::new();
+        while self.admitted.len() < limit
+            && let Some((task, ticket)) = self.waiting.pop_front()
+        {
+            if let Some(is_admitted) = ticket.upgrade() {
+                is_admitted.set(true);
+                self.admitted.push(ticket);
+                tasks.push(task);
+            }
+        }
+        tasks
+    }
+
+    /// Whether no task was admitted or waiting at the last [`Queue::admit`].
+    fn is_empty(&self) -> bool {
+        self.admitted.is_empty() && self.waiting.is_empty()
+    }
+}
+
+/// A queue for each key that tasks wait for.
+pub(in crate::router) struct KeyQueues<K>(BTreeMap<K, Queue>);
+
+impl<K> Default for KeyQueues<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord> KeyQueues<K> {
+    pub(in crate::router) fn enter(&mut self, key: K, task: PendingId) -> Ticket {
+        self.0.entry(key).or_default().enter(task)
+    }
+
+    /// [`Queue::admit`] for one key.
+    pub(in crate::router) fn admit(&mut self, key: &K, limit: usize) -> Vec<PendingId> {
+        let Some(queue) = self.0.get_mut(key) else { return Vec::new() };
+        let admitted = queue.admit(limit);
+        if queue.is_empty() {
+            self.0.remove(key);
+        }
+        admitted
+    }
+
+    /// [`Queue::admit`] for all keys. This fills the places of tasks that were dropped.
+    pub(in crate::router) fn admit_all(&mut self, limit: usize) -> Vec<PendingId> {
+        let admitted = self.0.values_mut().flat_map(|queue| queue.admit(limit)).collect();
+        self.0.retain(|_, queue| !queue.is_empty());
+        admitted
+    }
+}

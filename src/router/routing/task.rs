@@ -1,0 +1,234 @@
+//! A task: a command of several steps, written as an async function.
+//!
+//! The function sends requests and awaits their replies through [`Steps`](super::Steps). The router
+//! [polls](super::scheduler) it whenever a reply arrives. No runtime is involved, so a test can drive a task step by step.
+//!
+//! The future cannot borrow the router. The two communicate through a shared [`TaskContext`].
+//!
+//! Cancellation is cooperative. A task reads why its wait is to end ([`Steps::ending`](super::Steps::ending)) and decides
+//! how to react; a task that has written runs to completion. Steps that are outstanding when it finishes are abandoned.
+
+use std::{
+    any::Any,
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    fmt,
+    pin::Pin,
+    rc::Rc,
+};
+
+use slab::Slab;
+
+use super::{pending::PendingId, reply::Answer, waits::WaitEnd};
+use crate::router::Router;
+
+pub(super) type TaskFuture = Pin<Box<dyn Future<Output = Answer>>>;
+
+/// A closure that the router runs for a task between two polls. It receives the id of the task.
+pub(super) type RouterCall = Box<dyn FnOnce(&mut Router, PendingId)>;
+
+/// How a task is ordered before later requests of its connection for the same shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::router) enum Successors {
+    /// Each step is ordered like a request of the connection, so later requests may follow it on its link.
+    Parts,
+    /// Later requests wait until the task has finished.
+    Nothing,
+}
+
+/// The router's side of a task.
+pub(in crate::router) struct Task {
+    /// `None` while it is being polled.
+    future: Option<TaskFuture>,
+    context: Rc<TaskContext>,
+    successors: Successors,
+}
+
+impl Task {
+    pub(super) fn new(future: TaskFuture, context: Rc<TaskContext>, successors: Successors) -> Self {
+        Self { future: Some(future), context, successors }
+    }
+
+    pub(super) fn context(&self) -> &Rc<TaskContext> {
+        &self.context
+    }
+
+    pub(super) fn successors(&self) -> Successors {
+        self.successors
+    }
+
+    /// Whether the task runs to completion even if its client disconnects.
+    pub(super) fn outlives_client(&self) -> bool {
+        self.context.outlives_client.get()
+    }
+
+    /// Takes the future in order to poll it.
+    pub(super) fn take_future(&mut self) -> Option<TaskFuture> {
+        self.future.take()
+    }
+
+    /// Puts back a future that has not finished.
+    pub(super) fn restore_future(&mut self, future: TaskFuture) {
+        debug_assert!(self.future.is_none(), "a task has two futures");
+        self.future = Some(future);
+    }
+
+    /// Discards all steps, and returns the requests of those that are still pending.
+    pub(super) fn take_outstanding(&self) -> impl Iterator<Item = PendingId> {
+        self.context.steps.take().into_iter().filter_map(|(_, step)| step.request())
+    }
+}
+
+impl fmt::Debug for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Task").field("successors", &self.successors).finish_non_exhaustive()
+    }
+}
+
+/// The progress of one step.
+enum StepState {
+    /// It is not in the pending table: it has yet to be submitted, or a worker or the event loop runs it.
+    Started,
+    /// It is this pending request.
+    Submitted(PendingId),
+    Answered(Answer),
+    /// A worker has returned this value.
+    Computed(Box<dyn Any + Send>),
+}
+
+impl StepState {
+    fn request(&self) -> Option<PendingId> {
+        match self {
+            Self::Submitted(id) => Some(*id),
+            _ => None,
+        }
+    }
+}
+
+/// The state that a task's future shares with the router. No borrow of it outlasts a method call.
+#[derive(Default)]
+pub(super) struct TaskContext {
+    /// The call that the future waits for.
+    call: RefCell<Option<RouterCall>>,
+    /// The steps, by number. A number is reused once its result has been taken.
+    steps: RefCell<Slab<StepState>>,
+    /// The numbers of answered steps, in the order of their replies. The first one has not been taken; later ones may have.
+    answered: RefCell<VecDeque<usize>>,
+    ending: Cell<Option<WaitEnd>>,
+    /// The task has yielded, and has not been resumed yet.
+    is_yielded: Cell<bool>,
+    outlives_client: Cell<bool>,
+}
+
+impl TaskContext {
+    /// Creates the context of a task whose wait may have been ended already.
+    pub(super) fn new(ending: Option<WaitEnd>) -> Self {
+        Self { ending: Cell::new(ending), ..Self::default() }
+    }
+
+    pub(super) fn set_call(&self, call: RouterCall) {
+        *self.call.borrow_mut() = Some(call);
+    }
+
+    pub(super) fn poll_call(&self) -> Option<RouterCall> {
+        self.call.take()
+    }
+
+    /// Allocates the number of a new step.
+    pub(super) fn start_step(&self) -> usize {
+        self.steps.borrow_mut().insert(StepState::Started)
+    }
+
+    /// Records the pending request of a step.
+    pub(super) fn handle_submitted(&self, number: usize, id: PendingId) {
+        self.update(number, StepState::Submitted(id));
+    }
+
+    pub(super) fn handle_reply(&self, number: usize, answer: Answer) {
+        if self.update(number, StepState::Answered(answer)) {
+            self.answered.borrow_mut().push_back(number);
+        }
+    }
+
+    pub(super) fn handle_worker_result(&self, number: usize, result: Box<dyn Any + Send>) {
+        self.update(number, StepState::Computed(result));
+    }
+
+    /// Sets the state of a step. Returns `false` if the step has been removed.
+    fn update(&self, number: usize, state: StepState) -> bool {
+        self.steps.borrow_mut().get_mut(number).map(|step| *step = state).is_some()
+    }
+
+    /// The request of a step, while it is pending.
+    pub(super) fn request_of(&self, number: usize) -> Option<PendingId> {
+        self.steps.borrow().get(number)?.request()
+    }
+
+    pub(super) fn has_reply(&self, number: usize) -> bool {
+        matches!(self.steps.borrow().get(number), Some(StepState::Answered(_)))
+    }
+
+    /// The step with the earliest reply that has not been taken.
+    pub(super) fn first_answered(&self) -> Option<usize> {
+        self.answered.borrow().front().copied()
+    }
+
+    /// Removes a step if it has been answered, and returns its reply.
+    pub(super) fn poll_reply(&self, number: usize) -> Option<Answer> {
+        if !self.has_reply(number) {
+            return None;
+        }
+        let StepState::Answered(answer) = self.steps.borrow_mut().remove(number) else { return None };
+        self.prune_answered();
+        Some(answer)
+    }
+
+    /// Removes a step if its worker has finished, and returns the result.
+    pub(super) fn poll_worker_result(&self, number: usize) -> Option<Box<dyn Any + Send>> {
+        let mut steps = self.steps.borrow_mut();
+        if !matches!(steps.get(number), Some(StepState::Computed(_))) {
+            return None;
+        }
+        let StepState::Computed(result) = steps.remove(number) else { return None };
+        Some(result)
+    }
+
+    /// Removes a step in any state. Returns its request if that is still pending.
+    pub(super) fn remove_step(&self, number: usize) -> Option<PendingId> {
+        let step = self.steps.borrow_mut().try_remove(number);
+        self.prune_answered();
+        step?.request()
+    }
+
+    /// Drops the numbers of removed steps from the front of the queue of replies.
+    fn prune_answered(&self) {
+        let mut answered = self.answered.borrow_mut();
+        while answered.front().is_some_and(|first| !self.has_reply(*first)) {
+            answered.pop_front();
+        }
+    }
+
+    pub(super) fn ending(&self) -> Option<WaitEnd> {
+        self.ending.get()
+    }
+
+    pub(super) fn set_ending(&self, ending: WaitEnd) {
+        self.ending.set(Some(ending));
+    }
+
+    pub(super) fn is_yielded(&self) -> bool {
+        self.is_yielded.get()
+    }
+
+    pub(super) fn mark_yielded(&self) {
+        self.is_yielded.set(true);
+    }
+
+    pub(super) fn mark_resumed(&self) {
+        self.is_yielded.set(false);
+    }
+
+    pub(super) fn outlive_client(&self) {
+        self.outlives_client.set(true);
+    }
+}

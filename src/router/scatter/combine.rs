@@ -1,0 +1,157 @@
+//! How the replies of several nodes, or of several shards, become one.
+
+use ringfort_protocol::{Resp, elements};
+
+use crate::commands::{Command, Gather, Reply, Spread, error::is_error};
+
+pub(in crate::router) fn gather_of(command: &Command) -> Gather {
+    match command.spread {
+        Spread::Everywhere(gather) | Spread::Keys(gather) => gather,
+        Spread::Together | Spread::InTurn | Spread::Cursor => Gather::AllOk,
+    }
+}
+
+/// Puts the replies of several nodes, or of several shards, together. `weights` say how many keys each has.
+pub(in crate::router) fn combine(
+    how: Gather,
+    replies: &[Vec<u8>],
+    weights: &[usize],
+    out: &mut Reply,
+    random: u64,
+) {
+    let mut errors = replies.iter().filter(|reply| is_error(reply));
+    let has_some = |reply: &Vec<u8>| elements(reply).is_some_and(|mut elements| elements.next().is_some());
+    let is_delivered = how == Gather::Deliveries && replies.iter().any(has_some);
+    if let Some(error) = errors.next().filter(|_| !is_delivered) {
+        out.bytes.extend_from_slice(error);
+        return;
+    }
+    match how {
+        Gather::Sum => out.int(replies.iter().filter_map(|reply| integer(reply)).sum()),
+        Gather::Min => out.int(replies.iter().filter_map(|reply| integer(reply)).min().unwrap_or(0)),
+        Gather::Checks if replies.iter().any(|reply| is_null(reply)) => out.null_array(),
+        Gather::AllOk | Gather::Checks | Gather::PerKey => out.ok(),
+        Gather::Concat => {
+            let all: Vec<&[u8]> = replies.iter().filter_map(|reply| elements(reply)).flatten().collect();
+            out.array(all.len());
+            all.iter().for_each(|element| out.bytes.extend_from_slice(element));
+        }
+        Gather::Streams | Gather::Deliveries => {
+            let all: Vec<&[u8]> = replies.iter().filter_map(|reply| elements(reply)).flatten().collect();
+            match (all.len(), out.resp) {
+                (0, _) => out.null_array(),
+                (len, Resp::V2) => out.array(len),
+                (len, Resp::V3) => out.map(len / 2),
+            }
+            all.iter().for_each(|element| out.bytes.extend_from_slice(element));
+        }
+        Gather::AnyOne => {
+            let weighted = replies.iter().zip(weights).filter(|(reply, _)| !is_null(reply));
+            let all: usize = weighted.clone().map(|(_, weight)| weight).sum();
+            let mut at = (random as usize).checked_rem(all).unwrap_or(0);
+            let chosen = weighted.clone().find(|(_, weight)| {
+                let found = at < **weight;
+                at = at.wrapping_sub(**weight);
+                found
+            });
+            match chosen {
+                None => out.null(),
+                Some((reply, _)) => out.bytes.extend_from_slice(reply),
+            }
+        }
+    }
+}
+
+/// One array with an element for each key, in the order of the request. With each reply come the places of its keys.
+pub(in crate::router) fn by_key(parts: &[(Vec<usize>, Vec<u8>)], out: &mut Reply) {
+    if let Some((_, error)) = parts.iter().find(|(_, reply)| is_error(reply)) {
+        out.bytes.extend_from_slice(error);
+        return;
+    }
+    let count = parts.iter().map(|(keys, _)| keys.len()).sum();
+    let mut by_key: Vec<&[u8]> = vec![b"$-1\r\n"; count];
+    for (keys, reply) in parts {
+        for (key, element) in keys.iter().zip(elements(reply).into_iter().flatten()) {
+            by_key[*key] = element;
+        }
+    }
+    out.array(count);
+    by_key.iter().for_each(|element| out.bytes.extend_from_slice(element));
+}
+
+/// The bytes of a reply that is a string.
+pub(in crate::router) fn body(reply: &[u8]) -> Option<&[u8]> {
+    let start = reply.iter().position(|byte| *byte == b'\n')? + 1;
+    reply.strip_suffix(b"\r\n")?.get(start..).filter(|_| reply.starts_with(b"$"))
+}
+
+pub(in crate::router) fn integer(reply: &[u8]) -> Option<i64> {
+    let digits = reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+pub(in crate::router) fn is_null(reply: &[u8]) -> bool {
+    reply.starts_with(b"$-1") || reply.starts_with(b"_") || reply.starts_with(b"*-1")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(how: Gather, replies: &[&str]) -> String {
+        put_weighted(how, replies, &[1; 8], 0)
+    }
+
+    fn put_weighted(how: Gather, replies: &[&str], weights: &[usize], random: u64) -> String {
+        let mut out = Reply::default();
+        let replies: Vec<Vec<u8>> = replies.iter().map(|reply| reply.as_bytes().to_vec()).collect();
+        combine(how, &replies, weights, &mut out, random);
+        String::from_utf8(out.into_bytes()).unwrap()
+    }
+
+    #[test]
+    fn replies_are_put_together() {
+        assert_eq!(put(Gather::Sum, &[":2\r\n", ":40\r\n"]), ":42\r\n");
+        assert_eq!(put(Gather::AllOk, &["+OK\r\n", "-ERR no\r\n"]), "-ERR no\r\n");
+        let arrays = ["*1\r\n$1\r\na\r\n", "*0\r\n", "*2\r\n:1\r\n*1\r\n:2\r\n"];
+        assert_eq!(put(Gather::Concat, &arrays), "*3\r\n$1\r\na\r\n:1\r\n*1\r\n:2\r\n");
+        assert_eq!(put(Gather::AnyOne, &["$-1\r\n", "$1\r\na\r\n", "_\r\n"]), "$1\r\na\r\n");
+        assert_eq!(put(Gather::AnyOne, &["$-1\r\n"]), "$-1\r\n");
+    }
+
+    #[test]
+    fn streams_are_put_in_the_order_of_the_request() {
+        let nothing = "*-1\r\n";
+        let (a, b) = ("*1\r\n*2\r\n$1\r\na\r\n*0\r\n", "*1\r\n*2\r\n$1\r\nb\r\n*0\r\n");
+        let both = "*2\r\n*2\r\n$1\r\na\r\n*0\r\n*2\r\n$1\r\nb\r\n*0\r\n";
+        assert_eq!(put(Gather::Streams, &[a, nothing, b]), both);
+        assert_eq!(put(Gather::Streams, &[nothing, nothing]), nothing);
+        assert_eq!(put(Gather::Streams, &[a, "-ERR no\r\n"]), "-ERR no\r\n");
+    }
+
+    #[test]
+    fn what_was_delivered_is_answered_whatever_else_happened() {
+        let (nothing, error) = ("*-1\r\n", "-ERR no\r\n");
+        let a = "*1\r\n*2\r\n$1\r\na\r\n*0\r\n";
+        assert_eq!(put(Gather::Deliveries, &[error, a, nothing]), a);
+        assert_eq!(put(Gather::Deliveries, &[nothing, error]), error);
+        assert_eq!(put(Gather::Deliveries, &[nothing, nothing]), nothing);
+    }
+
+    #[test]
+    fn one_of_several_replies_is_chosen_by_weight() {
+        let replies = ["$1\r\na\r\n", "$-1\r\n", "$1\r\nb\r\n", "$1\r\nc\r\n"];
+        let chosen = |random| put_weighted(Gather::AnyOne, &replies, &[1, 100, 3, 2], random);
+        let letters: String = (0..12).map(|random| chosen(random).as_bytes()[4] as char).collect();
+        assert_eq!(letters, "abbbccabbbcc");
+    }
+
+    #[test]
+    fn elements_return_to_the_places_of_their_keys() {
+        let part = |keys: &[usize], reply: &str| (keys.to_vec(), reply.as_bytes().to_vec());
+        let parts = [part(&[0, 2], "*2\r\n$1\r\na\r\n$1\r\nc\r\n"), part(&[1], "*1\r\n_\r\n")];
+        let mut out = Reply::default();
+        by_key(&parts, &mut out);
+        assert_eq!(out.into_bytes(), b"*3\r\n$1\r\na\r\n_\r\n$1\r\nc\r\n");
+    }
+}

@@ -1,0 +1,91 @@
+//! Where the words of each key are among the arguments of a command, so that it can be split by keys.
+
+use ringfort_protocol::{Args, OwnedArgs};
+
+use crate::{
+    commands::{CommandError, Find, Gather, unbalanced},
+    router::Request,
+};
+
+/// Where the words that belong to each key are among the arguments.
+#[derive(Clone, Copy)]
+pub(in crate::router) struct Layout {
+    /// The first key. All in front of it belongs to each.
+    first: usize,
+    /// From one key to the next.
+    step: usize,
+    /// From one word of a key to its next one.
+    stride: usize,
+    /// How many words each key has, itself included.
+    words: usize,
+}
+
+impl Layout {
+    pub(in crate::router) fn of(
+        request: &Request<'_>,
+        keys: usize,
+        gather: Gather,
+    ) -> Result<Self, CommandError> {
+        let (args, spec) = (request.args, request.command.keys.first());
+        if gather.is_of_streams() {
+            let first = spec.and_then(|spec| spec.indices(args).next()).ok_or(CommandError::Syntax)?;
+            let layout = Self { first, step: 1, stride: keys, words: 2 };
+            return if args.len() == first + 2 * keys {
+                Ok(layout)
+            } else {
+                Err(unbalanced(!matches!(gather, Gather::Streams)))
+            };
+        }
+        let step = match spec.map(|spec| spec.find) {
+            Some(Find::Range { step, .. }) => usize::from(step),
+            _ => 1,
+        };
+        match (args.len() - 1).is_multiple_of(step) {
+            true => Ok(Self { first: 1, step, stride: 1, words: step }),
+            false => Err(CommandError::Arity(request.command.name.into())),
+        }
+    }
+
+    /// The arguments for some of the keys.
+    pub(in crate::router) fn part(self, args: Args<'_>, keys: &[usize]) -> OwnedArgs {
+        let mut part: OwnedArgs = args.iter().take(self.first).collect();
+        let mut push =
+            |key: usize, word: usize| part.push(args.at(self.first + key * self.step + word * self.stride));
+        if self.stride == 1 {
+            keys.iter().for_each(|key| (0..self.words).for_each(|word| push(*key, word)));
+        } else {
+            (0..self.words).for_each(|word| keys.iter().for_each(|key| push(*key, word)));
+        }
+        part
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::commands::Spread;
+
+    #[test]
+    fn each_stream_is_asked_for_with_its_id() {
+        let part = |text: &str, keys: &[usize]| {
+            let args: OwnedArgs = text.split(' ').map(str::as_bytes).collect();
+            let command = crate::commands::find(args.as_args().at(0)).unwrap();
+            let (args, Spread::Keys(gather)) = (args.as_args(), command.spread) else { panic!("{text}") };
+            let request = Request::internal(command, args);
+            let count = command.keys[0].indices(args).count();
+            Layout::of(&request, count, gather).map(|layout| {
+                let part = layout.part(args, keys);
+                let words = part.as_args().iter().map(String::from_utf8_lossy).collect::<Vec<_>>();
+                words.join(" ")
+            })
+        };
+        assert_eq!(
+            part("XREAD COUNT 2 STREAMS a b c 1 2 3", &[1]).as_deref(),
+            Ok("XREAD COUNT 2 STREAMS b 2")
+        );
+        assert_eq!(part("MGET a b c", &[0, 2]).as_deref(), Ok("MGET a c"));
+        assert_eq!(part("MSET a 1 b 2 c 3", &[0, 2]).as_deref(), Ok("MSET a 1 c 3"));
+        assert!(part("MSET a 1 b", &[0]).is_err() && part("XREAD STREAMS a b 1", &[0]).is_err());
+    }
+}

@@ -1,0 +1,140 @@
+//! SCAN over the whole cluster: through the shards of this node, and from node to node by the cursor.
+//!
+//! A node goes through its own consecutive shards until COUNT keys were visited or a shard comes that it does not
+//! serve. Where that is the end of neither the count nor the keyspace, the node that was asked lets the owner of the
+//! next shard go on. Each part goes past at least one shard or uses up the count, so there are no more parts than
+//! shards.
+//!
+//! On the cluster port, where clients scan node by node, a scan skips the shards of others.
+
+use std::sync::Arc;
+
+use ringfort_cluster::ShardId;
+use ringfort_protocol::{Elements, OwnedArgs, elements};
+
+use super::combine::body;
+use crate::{
+    clients::PortKind,
+    commands::{
+        CommandError, Reply,
+        error::is_error,
+        generic::scan::{Found, PART, Scan, cursor, point},
+    },
+    router::{
+        Executed, LogPositions, OwnedRequest, Place, Request, Router,
+        routing::{Answer, Route, Steps},
+    },
+    store::{Point, Role},
+};
+
+/// What is said of a reply that no node of this kind gives.
+pub(in crate::router) const BAD_PEER_REPLY: CommandError = CommandError::other(
+    "ERR another node gave an answer that makes no sense; do all nodes run the same version?",
+);
+
+impl Router {
+    /// Where a scan, or a part of one, is to go.
+    pub(in crate::router) fn place_scan(&self, request: &Request<'_>) -> Place {
+        let whole = request.command.name != PART.name;
+        if request.port == PortKind::Cluster || self.routes.are_all_local() {
+            return Place::Here;
+        }
+        match point(request.args.at(1)) {
+            Err(_) => Place::Here,
+            Ok(_) if whole => Place::Several,
+            Ok(at) => Place::from(self.route(at.slot)),
+        }
+    }
+
+    /// Scans from the cursor on through the shards that this node serves.
+    pub(in crate::router) fn execute_scan(&mut self, request: &Request<'_>, out: &mut Reply) -> Executed {
+        let scan = match Scan::parse(request.args) {
+            Ok(scan) => scan,
+            Err(error) => {
+                out.error(&error);
+                return Executed::Done(LogPositions::new());
+            }
+        };
+        let mut found = Found::new(scan.count());
+        let mut next = scan.from;
+        let first = self.node.store.shard_of(next.slot);
+        for id in (first.0..self.node.store.shards()).map(ShardId) {
+            let shard = self.node.store.lock(id);
+            if shard.core.role == Role::Primary {
+                next = scan.visit(&shard, request.db, self.now.wall, next, &mut found);
+            } else if request.port == PortKind::Cluster {
+                next = Point { slot: shard.slots().end, hash: 0 };
+            } else if id == first {
+                return Executed::NotServing;
+            } else {
+                break;
+            }
+            if found.left == 0 {
+                break;
+            }
+        }
+        if request.command.name == PART.name {
+            found.reply_part(next, out);
+        } else {
+            found.reply(next, out);
+        }
+        Executed::Done(LogPositions::new())
+    }
+}
+
+/// Scans from node to node, part by part.
+pub(in crate::router) async fn scan(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
+    let asked = request.args.as_args();
+    let (mut from, mut found) = match Scan::parse(asked) {
+        Err(error) => return error.into(),
+        Ok(scan) => (scan.from, Found::new(scan.count())),
+    };
+    loop {
+        let (mut cursor_text, mut count_text) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let options = asked.slice(2..);
+        let head = [PART.name.as_bytes(), cursor_text.format(cursor(from)).as_bytes()];
+        // The last COUNT counts.
+        let tail = [b"COUNT", count_text.format(found.left).as_bytes()];
+        let args: OwnedArgs = head.into_iter().chain(options.iter()).chain(tail).collect();
+        let answer = steps.run(request.step(&PART, args)).await;
+        if is_error(&answer.reply) {
+            return answer;
+        }
+        let Some(part) = read_part(&answer.reply) else { return BAD_PEER_REPLY.into() };
+        for key in part.keys {
+            found.keys += 1;
+            found.bytes.extend_from_slice(key);
+        }
+        found.left = found.left.saturating_sub(part.visited);
+        found.visited += part.visited;
+        let next = part.next;
+        let is_over = cursor(next) == 0 || found.left == 0;
+        if !is_over && next <= from {
+            return BAD_PEER_REPLY.into();
+        }
+        // What there is now is of more use than what there may be when somebody serves the next shard.
+        let is_served = move |router: &mut Router, _| router.route(next.slot) != Route::Unserved;
+        if is_over || found.visited > 0 && !steps.with(is_served).await {
+            let mut out = Reply::new(request.resp);
+            found.reply(next, &mut out);
+            return out.into_bytes().into();
+        }
+        from = next;
+    }
+}
+
+/// The reply to a part.
+struct Part<'a> {
+    next: Point,
+    keys: Elements<'a>,
+    visited: usize,
+}
+
+fn read_part(reply: &[u8]) -> Option<Part<'_>> {
+    let mut parts = elements(reply)?;
+    let next = point(body(parts.next()?)?).ok()?;
+    let keys = elements(parts.next()?)?;
+    let visited = parts.next()?.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
+    let visited = std::str::from_utf8(visited).ok()?.parse().ok()?;
+    Some(Part { next, keys, visited })
+}

@@ -1,0 +1,66 @@
+//! Looks through all shards for a key that is in the way of the next slot rule: one that would get another slot.
+//!
+//! Each primary refuses such keys from when it has noted the rule, so none can come behind the search.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use ringfort_cluster::{Version, codec};
+use tokio::sync::oneshot;
+
+use super::combine::body;
+use crate::{
+    commands::transactions::message::Message,
+    router::{
+        OwnedRequest, Router,
+        routing::{Answer, Steps},
+    },
+    store::{copy::Position, slot_rules::Found},
+};
+
+/// The key that was found; the error says why not all shards could be looked through.
+pub type InTheWay = Result<Option<Vec<u8>>, String>;
+
+/// How many shards are looked at before clients are served again: some milliseconds of work if all are on one node.
+const AT_ONCE: usize = 16;
+
+impl Router {
+    /// Looks for a key that is in the way of the rule that this version of the topology has noted.
+    pub fn find_in_the_way(&mut self, since: Version, tell: oneshot::Sender<InTheWay>) {
+        let (shards, width) = (self.node.store.shards(), self.node.store.slots_per_shard());
+        let firsts = (0..shards).map(|shard| Position { slot: shard * width, db: 0, hash: 0 }).collect();
+        self.spawn_detached(move |steps, request| async move {
+            // Whoever asked may be gone.
+            let _ = tell.send(search(&steps, &request, since, firsts).await);
+            Answer::default()
+        });
+    }
+}
+
+/// Looks through the shards in which these positions are, from there on.
+async fn search(
+    steps: &Steps,
+    request: &OwnedRequest,
+    since: Version,
+    mut from: VecDeque<Position>,
+) -> InTheWay {
+    while !from.is_empty() {
+        let some: Vec<Position> = from.drain(..from.len().min(AT_ONCE)).collect();
+        let node = steps.with(|router, _| Arc::clone(&router.node)).await;
+        let question = |from: &Position| {
+            request.message(node.store.shard_of(from.slot), &Message::SearchSlots(since, *from))
+        };
+        for answer in steps.run_all(some.iter().map(question).collect()).await {
+            match body(&answer.reply).and_then(|found| codec::decode(found).ok()) {
+                Some(Found::Key(name)) => return Ok(Some(name.into())),
+                Some(Found::Nothing) => {}
+                Some(Found::More(next)) => from.push_front(next),
+                Some(Found::Leaving) | None => {
+                    let said = String::from_utf8_lossy(&answer.reply);
+                    return Err(said.trim_start_matches('-').trim_end().to_owned());
+                }
+            }
+        }
+        steps.turn().await;
+    }
+    Ok(None)
+}

@@ -1,0 +1,96 @@
+//! The outcome of earlier runs of each script on one event loop. A script that had to restart elsewhere starts there on
+//! its next call.
+
+use std::num::NonZeroUsize;
+
+use lru::LruCache;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    commands::{Run, transactions::request::Call},
+    router::Router,
+};
+
+/// Scripts whose behavior an event loop remembers.
+const BEHAVIORS_LIMIT: NonZeroUsize = NonZeroUsize::new(10_000).expect("more than none");
+
+/// The observed behavior of a script. In a transaction with several scripts, the greatest value decides where it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::router) enum Behavior {
+    /// The script has completed within the shards of its declared keys.
+    Local,
+    /// The script needs keys of several shards.
+    CrossShard,
+    /// The script takes too long for an event loop.
+    Long,
+}
+
+/// A hash of the text, the SHA1 or the function name by which a command names its script.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct ScriptKey(u64);
+
+impl ScriptKey {
+    /// Returns `None` if the command does not run a script.
+    pub(super) fn of(call: &Call<'_>) -> Option<Self> {
+        matches!(call.command.run, Run::Script(_)).then(|| Self(xxh3_64(call.args.at(1))))
+    }
+}
+
+/// The behavior of recently used scripts.
+pub(super) struct Behaviors {
+    all: LruCache<ScriptKey, Behavior>,
+    /// The result of the last look-up, since the next one is often for the same script.
+    last: Option<(ScriptKey, Behavior)>,
+}
+
+impl Default for Behaviors {
+    fn default() -> Self {
+        Self { all: LruCache::new(BEHAVIORS_LIMIT), last: None }
+    }
+}
+
+impl Behaviors {
+    pub(super) fn get(&mut self, key: ScriptKey) -> Option<Behavior> {
+        match self.last {
+            Some((last, behavior)) if last == key => Some(behavior),
+            _ => {
+                self.last = self.all.get(&key).map(|behavior| (key, *behavior));
+                self.last.map(|(_, behavior)| behavior)
+            }
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: ScriptKey, behavior: Behavior) {
+        self.last = None;
+        self.all.put(key, behavior);
+    }
+
+    fn remove(&mut self, key: ScriptKey) {
+        self.last = None;
+        self.all.pop(&key);
+    }
+}
+
+impl Router {
+    /// The greatest known behavior of the scripts among `calls`.
+    pub(in crate::router) fn behavior(&mut self, calls: &[Call<'_>]) -> Option<Behavior> {
+        let behaviors = self.scripts.interpreter.as_mut()?.behaviors();
+        calls.iter().filter_map(ScriptKey::of).filter_map(|key| behaviors.get(key)).max()
+    }
+
+    /// Records `behavior` for all scripts among `calls`.
+    pub(in crate::router) fn note_behavior(&mut self, calls: &[Call<'_>], behavior: Behavior) {
+        let behaviors = self.scripts.interpreter().behaviors();
+        calls.iter().filter_map(ScriptKey::of).for_each(|key| behaviors.insert(key, behavior));
+    }
+
+    /// Lets the scripts among `calls` start in place again. Their behavior becomes [`Behavior::Local`] if `stays`, and
+    /// unknown otherwise.
+    pub(in crate::router) fn forget_behavior(&mut self, calls: &[Call<'_>], stays: bool) {
+        if stays {
+            return self.note_behavior(calls, Behavior::Local);
+        }
+        let behaviors = self.scripts.interpreter().behaviors();
+        calls.iter().filter_map(ScriptKey::of).for_each(|key| behaviors.remove(key));
+    }
+}

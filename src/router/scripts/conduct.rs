@@ -1,0 +1,198 @@
+//! Predicts whether a script keeps to its declared keys, and whether it may publish. The session needs both to order the
+//! script among the other commands of its connection.
+//!
+//! Only the node that runs a script observes its [`Behavior`], and it may be the only one that has the text. That node
+//! therefore puts a *report* in front of its reply to a forwarded script: [`MARKER`] and one byte of flags. The usual
+//! script, which keeps to its keys and does not publish, has no report. Reports are sent only in format 4.
+
+use std::collections::HashMap;
+
+use rustc_hash::FxBuildHasher;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Behavior;
+use crate::{
+    commands::{Run, scripting::Script, transactions::request::Call},
+    node::Node,
+    router::{Request, Router},
+    scripting::Sha,
+};
+
+/// Scripts in each table of [`Conduct`]. A full table is cleared.
+const CONDUCT_LIMIT: usize = 10_000;
+
+/// The first byte of a report. Neither a RESP type nor a trace begins with it.
+const MARKER: u8 = b'C';
+
+/// The flags of a report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Report(u8);
+
+impl Report {
+    /// The script keeps to its keys and does not publish.
+    const USUAL: Self = Self(0);
+    /// The script has needed keys of other shards. The client's node never clears this flag.
+    const STRAYS: Self = Self(1);
+    /// The script is not known to keep to its keys, because it has not completed on an event loop.
+    const UNPROVEN: Self = Self(2);
+    /// The script may publish.
+    const PUBLISHES: Self = Self(4);
+
+    fn has(self, flag: Self) -> bool {
+        self.0 & flag.0 != 0
+    }
+
+    fn with_if(self, flag: Self, condition: bool) -> Self {
+        if condition { Self(self.0 | flag.0) } else { self }
+    }
+}
+
+/// A hash of a script's text or name. A function gets a new one whenever the libraries change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ScriptId(u64);
+
+impl ScriptId {
+    fn of(script: &Call<'_>, node: &Node) -> Self {
+        let seed = match script.command.run {
+            Run::Script(Script::Function) => {
+                let (high, low) = node.libraries.load().version;
+                high.rotate_left(32) ^ low
+            }
+            _ => 0,
+        };
+        Self(xxh3_64_with_seed(script.args.at(1), seed))
+    }
+}
+
+/// The predictions of one event loop.
+#[derive(Debug, Default)]
+pub(super) struct Conduct {
+    /// The reports of other nodes, and of this loop's own runs across shards.
+    reports: HashMap<ScriptId, Report, FxBuildHasher>,
+    /// Caches whether the text mentions PUBLISH.
+    mentions_publish: HashMap<ScriptId, bool, FxBuildHasher>,
+}
+
+impl Conduct {
+    /// Records the latest report about a script.
+    fn handle_report(&mut self, id: ScriptId, report: Report) {
+        let known = entry(&mut self.reports, id);
+        *known = report.with_if(Report::STRAYS, known.has(Report::STRAYS));
+    }
+
+    fn may_stray(&self, id: ScriptId, behavior: Option<Behavior>) -> bool {
+        match (behavior, self.reports.get(&id)) {
+            (Some(Behavior::CrossShard | Behavior::Long), _) | (None, None) => true,
+            (_, Some(report)) => report.has(Report::STRAYS) || report.has(Report::UNPROVEN),
+            (Some(Behavior::Local), None) => false,
+        }
+    }
+
+    fn may_publish(&mut self, script: &Call<'_>, node: &Node) -> bool {
+        let is_publish =
+            |arg: &[u8]| arg.eq_ignore_ascii_case(b"publish") || arg.eq_ignore_ascii_case(b"spublish");
+        let report = self.reports.get(&ScriptId::of(script, node)).copied();
+        script.args.iter().skip(3).any(is_publish)
+            || report
+                .map_or_else(|| self.mentions_publish(script, node), |report| report.has(Report::PUBLISHES))
+    }
+
+    /// The report about a script that has shown `behavior` on this node.
+    fn report(&mut self, script: &Call<'_>, behavior: Option<Behavior>, node: &Node) -> Report {
+        let report = match behavior {
+            Some(Behavior::Local) => Report::USUAL,
+            Some(Behavior::CrossShard) => Report::STRAYS,
+            Some(Behavior::Long) | None => Report::UNPROVEN,
+        };
+        report.with_if(Report::PUBLISHES, self.mentions_publish(script, node))
+    }
+
+    /// Whether the text of a script, or the library of a function, mentions PUBLISH. True if the node lacks the text.
+    fn mentions_publish(&mut self, script: &Call<'_>, node: &Node) -> bool {
+        let id = ScriptId::of(script, node);
+        if let Some(mentions) = self.mentions_publish.get(&id) {
+            return *mentions;
+        }
+        let search = |text: &[u8]| text.windows(7).any(|word| word.eq_ignore_ascii_case(b"publish"));
+        let name = script.args.at(1);
+        let mentions = match script.command.run {
+            Run::Script(Script::Sha) => {
+                Sha::parse(name).and_then(|sha| node.scripts.get(&sha)).map(|text| search(&text))
+            }
+            Run::Script(Script::Function) => {
+                let libraries = node.libraries.load();
+                let library = libraries.function(name).and_then(|(library, _)| libraries.all.get(library));
+                library.map(|library| search(&library.code))
+            }
+            _ => Some(search(name)),
+        };
+        let Some(mentions) = mentions else { return true };
+        *entry(&mut self.mentions_publish, id) = mentions;
+        mentions
+    }
+}
+
+impl Router {
+    /// Whether a script may use keys that it has not declared, as far as this event loop knows.
+    pub fn may_stray(&mut self, script: &Call<'_>) -> bool {
+        let id = ScriptId::of(script, &self.node);
+        let behavior = self.behavior(std::slice::from_ref(script));
+        self.scripts.conduct.may_stray(id, behavior)
+    }
+
+    /// Whether a script is known to use undeclared keys over several shards.
+    pub(in crate::router) fn has_strayed(&self, script: &Call<'_>) -> bool {
+        let report = self.scripts.conduct.reports.get(&ScriptId::of(script, &self.node));
+        report.is_some_and(|report| report.has(Report::STRAYS))
+    }
+
+    /// Whether a script may publish: its text mentions PUBLISH or is unknown, or an argument names that command.
+    pub fn may_publish(&mut self, script: &Call<'_>) -> bool {
+        self.scripts.conduct.may_publish(script, &self.node)
+    }
+
+    /// Puts a report in front of the reply to a peer's request, if that is a script and needs one.
+    pub(in crate::router) fn attach_report(&mut self, request: &Request<'_>, reply: &mut Vec<u8>) {
+        if !matches!(request.command.run, Run::Script(_)) || !self.routes.topology().uses_capacity() {
+            return;
+        }
+        let script = call_of(request);
+        let behavior = self.behavior(std::slice::from_ref(&script));
+        let report = self.scripts.conduct.report(&script, behavior, &self.node);
+        if report != Report::USUAL {
+            reply.splice(..0, [MARKER, report.0]);
+        }
+    }
+
+    /// Records the report in a peer's reply to a script. Returns the reply without the report.
+    pub(in crate::router) fn take_report<'r>(&mut self, request: &Request<'_>, reply: &'r [u8]) -> &'r [u8] {
+        let (report, reply) = match reply {
+            [MARKER, flags, reply @ ..] => (Report(*flags), reply),
+            reply => (Report::USUAL, reply),
+        };
+        let report =
+            if ringfort_cluster::host::mistake("ignore_script_reports") { Report::USUAL } else { report };
+        self.scripts.conduct.handle_report(ScriptId::of(&call_of(request), &self.node), report);
+        reply
+    }
+
+    /// Records whether a script that this loop has run across shards has left the shards of its declared keys.
+    pub(in crate::router) fn record_cross_shard_run(&mut self, script: &Call<'_>, has_strayed: bool) {
+        let conduct = &mut self.scripts.conduct;
+        let behavior = if has_strayed { Behavior::CrossShard } else { Behavior::Local };
+        let report = conduct.report(script, Some(behavior), &self.node);
+        conduct.handle_report(ScriptId::of(script, &self.node), report);
+    }
+}
+
+fn call_of<'a>(request: &Request<'a>) -> Call<'a> {
+    Call { command: request.command, args: request.args, db: request.db }
+}
+
+/// The entry for `id`. Clears the table first if a new entry would exceed [`CONDUCT_LIMIT`].
+fn entry<V: Default>(table: &mut HashMap<ScriptId, V, FxBuildHasher>, id: ScriptId) -> &mut V {
+    if table.len() >= CONDUCT_LIMIT && !table.contains_key(&id) {
+        table.clear();
+    }
+    table.entry(id).or_default()
+}

@@ -1,0 +1,157 @@
+//! The FUNCTION command, and replication of the libraries to all nodes.
+//!
+//! A change is a compare-and-swap at the primary of shard 0. The client's node fetches the libraries from there, applies the
+//! change, and submits the result; if another change came first, it retries. It then sends the result to every node. A node
+//! that was unreachable catches up later ([`Router::sync_libraries`]).
+//!
+//! A cluster client sends the same change to every primary and expects each to accept it. So on the cluster port, each node
+//! accepts a change once even if another node has made it already.
+
+use std::sync::Arc;
+
+use ringfort_cluster::{ShardId, codec};
+
+use super::{library_change::Change, run_on_all_nodes};
+use crate::{
+    clients::PortKind,
+    commands::{
+        Command, CommandError, Reply,
+        error::is_error,
+        functions::{CHANGE, GET, PUT, VERSION, list, renew, stats},
+        scripting::About,
+        transactions::message::Message,
+    },
+    dump::encode_libraries,
+    router::{
+        OwnedRequest, Router,
+        routing::{Answer, Route, Step, Steps},
+        scatter::body,
+    },
+    scripting::Libraries,
+};
+
+/// Attempts to commit a change, while other changes come first or shard 0 has no known primary.
+const ATTEMPTS: u32 = 100;
+
+const CLUSTER_DOWN: CommandError =
+    CommandError::other("CLUSTERDOWN The libraries cannot be changed at the moment; try again");
+
+/// Runs a subcommand of FUNCTION, and writes its reply to `out`.
+pub(super) async fn run_function_command(
+    steps: &Steps,
+    request: &Arc<OwnedRequest>,
+    about: About,
+    out: &mut Reply,
+) {
+    let change = match about {
+        About::DumpLibraries | About::ListLibraries | About::Stats => {
+            let libraries = steps.with(|router, _| router.node.libraries.load()).await;
+            match about {
+                About::DumpLibraries => {
+                    let codes = libraries.all.values().map(|stored| stored.code.as_slice());
+                    out.bulk(&encode_libraries(codes));
+                }
+                About::Stats => stats(&libraries, out),
+                _ => {
+                    if let Err(error) = list(&libraries, request.args.as_args(), out) {
+                        out.error(&error);
+                    }
+                }
+            }
+            return;
+        }
+        _ => Change::parse(request.args.as_args(), about),
+    };
+    let changed = match change {
+        Ok(change) => commit_change(steps, request, Arc::new(change)).await,
+        Err(error) => Err(error),
+    };
+    match changed {
+        Ok(Some(name)) => out.bulk(name.as_bytes()),
+        Ok(None) => out.ok(),
+        Err(error) => out.error(&error),
+    }
+}
+
+/// Commits a change, and sends the result to all nodes. For FUNCTION LOAD, returns the name of the library.
+async fn commit_change(
+    steps: &Steps,
+    request: &OwnedRequest,
+    change: Arc<Change>,
+) -> Result<Option<String>, CommandError> {
+    let is_cluster_port = request.port == PortKind::Cluster;
+    for _ in 0..ATTEMPTS {
+        // This waits while shard 0 moves to another node or has no primary.
+        if is_error(&steps.run(request.message(ShardId(0), &Message::AwaitServed)).await.reply) {
+            return Err(CLUSTER_DOWN);
+        }
+        let to = match steps.with(|router, _| router.route_of(ShardId(0))).await {
+            Route::Here => None,
+            Route::Peer(peer) => Some(peer),
+            Route::Unserved => continue,
+        };
+        let ask = async |command: &'static Command, arg: Option<&[u8]>| {
+            let args = std::iter::once(command.name.as_bytes()).chain(arg).collect();
+            let answer = steps.run(Step { to, ..request.step(command, args).into() }).await;
+            body(&answer.reply).map(<[u8]>::to_vec)
+        };
+        let current = ask(&GET, None).await;
+        let Some(current) = current.and_then(|current| codec::decode::<Libraries>(&current).ok()) else {
+            continue;
+        };
+        if is_cluster_port && change.is_repeated(&current) {
+            let (own_change, current) = (Arc::clone(&change), current.clone());
+            let claim = move |router: &mut Router, _| {
+                // The change may still be on its way to this node.
+                renew(&router.node, current);
+                own_change.claim(&router.node.libraries)
+            };
+            if steps.with(claim).await {
+                return Ok(change.names().pop().filter(|_| matches!(*change, Change::Load { .. })));
+            }
+        }
+        let own_change = Arc::clone(&change);
+        let apply = move |router: &mut Router, _| {
+            own_change
+                .apply(current, |code| router.scripts.interpreter().load_library(code, &*router.node.clock))
+        };
+        let (mut changed, name) = steps.with(apply).await?;
+        let version = ask(&CHANGE, Some(&codec::encode(&changed))).await;
+        if let Some(version) = version.and_then(|version| codec::decode(&version).ok()) {
+            changed.version = version;
+            run_on_all_nodes(steps, request, &PUT, Some(&codec::encode(&changed))).await;
+            if is_cluster_port {
+                steps.with(move |router, _| change.claim(&router.node.libraries)).await;
+            }
+            return Ok(name);
+        }
+        // Another change came first, or shard 0 has started to move.
+        steps.turn().await;
+    }
+    Err(CLUSTER_DOWN)
+}
+
+impl Router {
+    /// Fetches the libraries of a random peer if they are newer. One event loop of the node calls this periodically.
+    pub(in crate::router) fn sync_libraries(&mut self) {
+        let peers = self.live_peers();
+        let Some(peer) = peers.get(self.rng.roll() as usize % peers.len().max(1)).copied() else { return };
+        self.spawn_detached(move |steps, request| async move {
+            let ask = async |command: &'static Command| {
+                let args = [command.name].into_iter().collect();
+                let step = Step { to: Some(peer), ..request.step(command, args).into() };
+                let answer = steps.read(step).await.unwrap_or_default();
+                body(&answer.reply).map(<[u8]>::to_vec)
+            };
+            let local = steps.with(|router, _| router.node.libraries.load().version).await;
+            let remote: Option<(u64, u64)> = ask(&VERSION).await.and_then(|bytes| codec::decode(&bytes).ok());
+            if remote.is_some_and(|remote| remote > local)
+                && let Some(libraries) =
+                    ask(&GET).await.and_then(|bytes| codec::decode::<Libraries>(&bytes).ok())
+            {
+                steps.with(move |router, _| renew(&router.node, libraries)).await;
+            }
+            Answer::default()
+        });
+    }
+}

@@ -1,0 +1,217 @@
+//! Runs a script in place: under the locks of its shards, on an event loop or on a worker.
+//!
+//! The script starts with the shards of its declared keys, and locks more as its commands need them. If it cannot, or if it
+//! takes too long, the attempt is aborted with an [`AbortReason`]. The caller then undoes its writes, and restarts it where
+//! it can complete.
+
+use std::time::Duration;
+
+use ringfort_cluster::{ShardId, lease::BootTime};
+use ringfort_protocol::{Args, Resp};
+
+use super::{Behavior, Calls, behavior::ScriptKey, log};
+use crate::{
+    commands::{
+        CommandError, Flags, Reply, Run,
+        error::is_error,
+        long::LONG_BYTES,
+        transactions::request::{Call, Transaction},
+    },
+    node::Node,
+    router::{
+        Executed, PendingId, Request, Router, ShardIds,
+        execution::{AbortReason, Guards, RunContext, is_held},
+        routing::Successors,
+        transactions::{run_command, run_multi},
+    },
+    scripting::{Host, Interrupted, LogLevel},
+    store::Key,
+};
+
+/// The time for which a script may occupy an event loop.
+pub(in crate::router) const INLINE_TIME: Duration = Duration::from_millis(2);
+
+pub(in crate::router) const KILLED: CommandError =
+    CommandError::other("ERR Script killed by user with SCRIPT KILL...");
+
+impl Router {
+    /// Runs EVAL, EVALSHA or FCALL, as a transaction of one command.
+    pub(in crate::router) fn execute_script(
+        &mut self,
+        request: &Request<'_>,
+        keys: &[Key<'_>],
+        id: Option<PendingId>,
+        out: &mut Reply,
+    ) -> Executed {
+        let call = Call { command: request.command, args: request.args, db: request.db };
+        self.run_in_place(request, &Transaction { conditions: Vec::new(), calls: vec![call] }, keys, id, out)
+    }
+
+    /// Starts a task that runs a script, or a transaction that has one, across shards. The task fetches missing script
+    /// texts, and uses key locks, or fetched values during an upgrade. Without an `id`, the caller must first make the
+    /// request pending.
+    pub(in crate::router) fn run_across_shards(
+        &mut self,
+        request: &Request<'_>,
+        id: Option<PendingId>,
+    ) -> Executed {
+        match (id, request.command.run) {
+            (None, _) => {}
+            (Some(id), Run::Atomic) => self.spawn(id, Successors::Nothing, run_multi),
+            (Some(id), _) => self.spawn(id, Successors::Nothing, run_command),
+        }
+        Executed::Waits
+    }
+
+    /// Runs a script under the locks of its shards. If it aborts the attempt, it writes no reply.
+    pub(in crate::router) fn run_script<'g>(
+        &mut self,
+        node: &'g Node,
+        guards: &mut Guards<'g>,
+        call: &Call<'_>,
+        request: &Request<'_>,
+        context: &mut RunContext,
+        out: &mut Reply,
+    ) {
+        self.deferred.recorder.begin_script();
+        let script = match self.prepare_script(call) {
+            Ok(Some(script)) => script,
+            Ok(None) => return self.abort_script(AbortReason::Unknown),
+            Err(error) => return out.error(&error),
+        };
+        // The host borrows the whole router, so the interpreter is taken out of it.
+        let mut interpreter = self.scripts.replace_interpreter(None).unwrap_or_default();
+        let key = ScriptKey::of(call).unwrap_or_default();
+        let is_known_to_stay = interpreter.behaviors().get(key) == Some(Behavior::Local);
+        let seed = context.seed;
+        let calls = Calls::new(call.db, script.rules, self.rights(request.user), context.now);
+        let deadline = BootTime(node.clock.boot()) + INLINE_TIME;
+        let mut host = InPlace { router: self, node, guards, request: *request, context, calls, deadline };
+        // If the script is interrupted, the attempt has the reason.
+        if let Ok(reply) = interpreter.run(&script, seed, out.resp, &mut host) {
+            self.deferred.failures.end_script(&reply);
+            out.extend(reply);
+            if !is_known_to_stay && self.execution.attempt().is_some_and(|attempt| !attempt.has_grown()) {
+                interpreter.behaviors().insert(key, Behavior::Local);
+            }
+        }
+        self.scripts.replace_interpreter(Some(interpreter));
+    }
+
+    /// Aborts the current attempt. If it is aborted already, the first reason stays.
+    fn abort_script(&mut self, reason: AbortReason) {
+        if let Some(attempt) = self.execution.attempt_mut() {
+            attempt.abort(reason);
+        }
+    }
+}
+
+/// The host of a script that runs in place.
+struct InPlace<'a, 'g> {
+    router: &'a mut Router,
+    node: &'g Node,
+    guards: &'a mut Guards<'g>,
+    request: Request<'a>,
+    context: &'a mut RunContext,
+    calls: Calls,
+    /// When the script must leave the event loop. Ignored on a worker.
+    deadline: BootTime,
+}
+
+impl InPlace<'_, '_> {
+    fn abort(&mut self, reason: AbortReason) -> Result<(), Interrupted> {
+        self.router.abort_script(reason);
+        Err(Interrupted)
+    }
+
+    /// Locks the shards that a command needs, or aborts the attempt if the command cannot run in place.
+    fn lock(&mut self, call: &Call<'_>, keys: &[Key<'_>]) -> Result<(), Interrupted> {
+        let view = Request { command: call.command, args: call.args, db: call.db, ..self.request };
+        let needs_all_shards = call.is_of_all();
+        let is_on_loop =
+            self.router.execution.attempt().is_some_and(|attempt| attempt.worker_run().is_none());
+        if needs_all_shards && is_on_loop && call.command.flags.has(Flags::WRITE) {
+            // A flush or a swap cannot be undone.
+            return self.abort(AbortReason::Long);
+        }
+        let needed: ShardIds = match needs_all_shards {
+            true => (0..self.node.store.shards()).map(ShardId).collect(),
+            false => self.router.needed(&view, keys),
+        };
+        let is_locked = |guards: &Guards<'_>, id: &ShardId| {
+            guards.binary_search_by_key(id, |guard| guard.core.id).is_ok()
+        };
+        let mut missing: ShardIds = needed.into_iter().filter(|id| !is_locked(self.guards, id)).collect();
+        missing.sort_unstable();
+        missing.dedup();
+        // Shards replicate independently, so a failover could keep only part of the writes to several shards.
+        if !missing.is_empty() && !self.guards.is_empty() && self.router.has_replicas() {
+            return self.abort(AbortReason::Elsewhere);
+        }
+        if missing.len() > 1 && self.router.has_replicas()
+            || missing.iter().any(|id| !self.router.is_here(*id))
+        {
+            return self.abort(AbortReason::Elsewhere);
+        }
+        for id in &missing {
+            if !self.router.try_lock_shard(self.node, self.guards, *id) {
+                return self.abort(AbortReason::Needs(missing.into_vec()));
+            }
+        }
+        let may_use_any_key = needs_all_shards || call.finds_keys();
+        if is_held(self.node, self.guards, keys, may_use_any_key) {
+            return self.abort(AbortReason::Held);
+        }
+        Ok(())
+    }
+}
+
+impl Host for InPlace<'_, '_> {
+    fn call(&mut self, args: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Interrupted> {
+        // Reuse the buffer of the previous reply.
+        let mut out = Reply { bytes: std::mem::take(reply), ..Reply::new(resp) };
+        let start = out.mark();
+        if let Some(call) = self.calls.next(self.router, args, &mut out) {
+            let keys = self.router.keys(call.command, call.args);
+            self.lock(&call, &keys)?;
+            let can_move = self.router.execution.attempt().is_some_and(|attempt| attempt.can_move());
+            if can_move && self.router.takes_long_locked(self.guards, &call) {
+                self.abort(AbortReason::Long)?;
+            }
+            let request = Request { resp, ..self.request };
+            // The time spent in Lua does not count for the command.
+            self.context.reached = None;
+            self.router.run_call(self.node, self.guards, &call, &keys, &request, self.context, &mut out);
+            if self.router.execution.attempt().is_some_and(|attempt| attempt.is_aborted()) {
+                return Err(Interrupted);
+            }
+            // Copying a large reply into Lua would stall the event loop.
+            if can_move && out.len_since(start) > LONG_BYTES {
+                self.abort(AbortReason::Long)?;
+            }
+            self.calls.has_written |= call.command.flags.has(Flags::WRITE) && !is_error(&out.bytes);
+        }
+        *reply = out.into_bytes();
+        Ok(())
+    }
+
+    fn check(&mut self) -> Result<(), Interrupted> {
+        let Some(attempt) = self.router.execution.attempt() else { return Ok(()) };
+        if let Some(running) = attempt.worker_run() {
+            return if running.must_stop(self.node) {
+                self.abort(AbortReason::Refused(KILLED))
+            } else {
+                Ok(())
+            };
+        }
+        if BootTime(self.node.clock.boot()) > self.deadline { self.abort(AbortReason::Long) } else { Ok(()) }
+    }
+
+    fn log(&mut self, level: LogLevel, message: &[u8]) {
+        log(level, message);
+    }
+
+    fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
+        self.calls.may_run(args)
+    }
+}

@@ -1,0 +1,204 @@
+//! The Lua engine of one router, with its compiled scripts and its loaded libraries.
+//!
+//! Script texts and libraries belong to the node. An interpreter compiles and loads them when it first needs them.
+
+use std::{num::NonZeroUsize, sync::Arc, time::Duration};
+
+use ringfort_cluster::lease::BootTime;
+use ringfort_protocol::{Args, Resp};
+
+use super::{Prepared, behavior::Behaviors};
+use crate::{
+    commands::{CommandError, connection},
+    env::Clock,
+    scripting::{self, Engine, Host, Interrupted, Libraries, Library, LogLevel, Sha, Texts},
+};
+
+/// Bytes that the scripts of one event loop may use.
+const LUA_MEMORY_LIMIT: usize = 256 << 20;
+
+/// Compiled scripts that an event loop keeps.
+const COMPILED_LIMIT: NonZeroUsize = NonZeroUsize::new(1_000).expect("more than none");
+
+/// The time that a library may take to load.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// After this many uses, [`Recent`] is looked up in the node's cache again, so that the cache does not evict it.
+const RECENT_USES: u32 = 1_000;
+
+pub(in crate::router) const NO_SCRIPT: CommandError =
+    CommandError::other("NOSCRIPT No matching script. Please use EVAL.");
+
+/// A Lua engine with its caches.
+pub(in crate::router) struct Interpreter {
+    engine: Engine,
+    /// The version of the node's libraries that the engine has loaded.
+    libraries_version: Option<(u64, u64)>,
+    behaviors: Behaviors,
+    recent: Option<Recent>,
+}
+
+/// The code to run.
+#[derive(Clone)]
+pub(super) enum Code {
+    Script { sha: Sha, text: Arc<[u8]> },
+    Function { library: String, name: String },
+}
+
+/// Code that the engine has compiled.
+#[derive(Clone)]
+pub(super) struct Compiled {
+    pub(super) code: Code,
+    /// `None` for a script without a shebang line.
+    pub(super) flags: Option<scripting::Flags>,
+}
+
+/// The last script that was called by its SHA1. Calling it again needs no look-up.
+struct Recent {
+    /// The SHA1 as the client has spelled it.
+    digits: [u8; 40],
+    script: Compiled,
+    /// The [version](Texts::version) of the node's cache at the look-up.
+    version: u64,
+    uses: u32,
+}
+
+impl Default for Interpreter {
+    fn default() -> Self {
+        let numbers = connection::REDIS_VERSION.split('.').map(|number| number.parse().unwrap_or(0));
+        let mut version = [0; 3];
+        version.iter_mut().zip(numbers).for_each(|(part, number)| *part = number);
+        let settings = scripting::Settings { memory: LUA_MEMORY_LIMIT, compiled: COMPILED_LIMIT, version };
+        let behaviors = Behaviors::default();
+        Self { engine: Engine::new(settings), libraries_version: None, behaviors, recent: None }
+    }
+}
+
+impl Interpreter {
+    /// Runs a script, and returns its reply. `seed` initializes its random numbers.
+    pub(in crate::router) fn run(
+        &mut self,
+        script: &Prepared<'_>,
+        seed: u64,
+        resp: Resp,
+        host: &mut dyn Host,
+    ) -> Result<Vec<u8>, Interrupted> {
+        let mut reply = Vec::new();
+        let (keys, argv, seed) = (script.keys(), script.argv(), seed as u32);
+        match script.code() {
+            Code::Script { sha, text } => {
+                let call = scripting::Call { sha1: sha, body: text, keys, argv, resp, seed };
+                self.engine.eval(call, host, &mut reply)?;
+            }
+            Code::Function { library, name } => {
+                let call = scripting::FunctionCall { library, function: name, keys, argv, resp, seed };
+                self.engine.call_function(call, host, &mut reply)?;
+            }
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn behaviors(&mut self) -> &mut Behaviors {
+        &mut self.behaviors
+    }
+
+    /// Checks that `text` compiles.
+    pub(super) fn check_syntax(&mut self, text: &[u8]) -> Result<(), CommandError> {
+        self.engine.compile(&Sha::of(text), text).map(drop).map_err(CommandError::made)
+    }
+
+    /// Compiles the script of an EVAL, and adds it to the node's cache if it is new.
+    pub(super) fn script_by_text(&mut self, text: &[u8], texts: &Texts) -> Result<Compiled, CommandError> {
+        let sha = Sha::of(text);
+        let cached = texts.get(&sha);
+        let is_new = cached.is_none();
+        let text = cached.unwrap_or_else(|| text.into());
+        let flags = self.engine.compile(&sha, &text).map_err(CommandError::made)?;
+        if is_new {
+            texts.put(&text);
+        }
+        Ok(Compiled { code: Code::Script { sha, text }, flags })
+    }
+
+    /// Compiles the script of an EVALSHA. Returns `None` if it is not in the node's cache.
+    pub(super) fn script_by_sha(
+        &mut self,
+        digits: &[u8],
+        texts: &Texts,
+    ) -> Result<Option<Compiled>, CommandError> {
+        let version = texts.version();
+        if let Some(recent) = &mut self.recent
+            && recent.digits == *digits
+            && recent.version == version
+            && recent.uses < RECENT_USES
+        {
+            recent.uses += 1;
+            return Ok(Some(recent.script.clone()));
+        }
+        let sha = Sha::parse(digits).ok_or(NO_SCRIPT)?;
+        let Some(text) = texts.get(&sha) else { return Ok(None) };
+        let flags = self.engine.compile(&sha, &text).map_err(CommandError::made)?;
+        let script = Compiled { code: Code::Script { sha, text }, flags };
+        self.recent =
+            digits.try_into().ok().map(|digits| Recent { digits, script: script.clone(), version, uses: 0 });
+        Ok(Some(script))
+    }
+
+    /// Loads one library into the engine. The error is the text of the error reply.
+    pub(super) fn load_library(&mut self, code: &[u8], clock: &dyn Clock) -> Result<Library, String> {
+        // It may replace a library that the node keeps, so the next FCALL must reload them all.
+        self.libraries_version = None;
+        let mut host = LoadHost { clock, deadline: BootTime(clock.boot()) + LOAD_TIMEOUT };
+        self.engine.load_library(code, &mut host).unwrap_or_else(|Interrupted| {
+            Err("ERR Error registering functions: ERR FUNCTION LOAD timeout".into())
+        })
+    }
+
+    /// Replaces the libraries of the engine, unless it has this version already.
+    pub(super) fn sync_libraries(&mut self, libraries: &Libraries, clock: &dyn Clock) {
+        if self.libraries_version == Some(libraries.version) {
+            return;
+        }
+        self.engine.forget_libraries();
+        for (name, stored) in &libraries.all {
+            if let Err(error) = self.load_library(&stored.code, clock) {
+                tracing::error!(library = name, %error, "a library that was loaded before cannot be loaded again");
+            }
+        }
+        self.libraries_version = Some(libraries.version);
+    }
+}
+
+/// The host of a library while it loads. The library may log, but not run commands.
+struct LoadHost<'a> {
+    clock: &'a dyn Clock,
+    deadline: BootTime,
+}
+
+impl Host for LoadHost<'_> {
+    fn call(&mut self, _: Args<'_>, _: Resp, _: &mut Vec<u8>) -> Result<(), Interrupted> {
+        Err(Interrupted)
+    }
+
+    fn check(&mut self) -> Result<(), Interrupted> {
+        if BootTime(self.clock.boot()) < self.deadline { Ok(()) } else { Err(Interrupted) }
+    }
+
+    fn log(&mut self, level: LogLevel, message: &[u8]) {
+        log(level, message);
+    }
+
+    fn may_run(&mut self, _: Args<'_>) -> Option<bool> {
+        None
+    }
+}
+
+/// Implements `redis.log`.
+pub(in crate::router) fn log(level: LogLevel, message: &[u8]) {
+    let message = String::from_utf8_lossy(message);
+    match level {
+        LogLevel::Debug => tracing::debug!(%message, "a script says"),
+        LogLevel::Verbose | LogLevel::Notice => tracing::info!(%message, "a script says"),
+        LogLevel::Warning => tracing::warn!(%message, "a script says"),
+    }
+}

@@ -1,0 +1,114 @@
+//! Turns EVAL, EVALSHA or FCALL into a script that is ready to run: finds its code, splits its arguments, and checks its
+//! flags.
+
+use ringfort_protocol::Args;
+
+use super::interpreter::{Code, Compiled};
+use crate::{
+    commands::{
+        CommandError, Flags, Run,
+        scripting::{Rules, Script, count_of_keys},
+        transactions::request::Call,
+    },
+    router::{Router, execution::Room},
+    scripting,
+};
+
+/// The index of the first key. The command name, the script and the number of keys come before it.
+const FIRST_KEY: usize = 3;
+
+/// A script or a function that is ready to run.
+pub(in crate::router) struct Prepared<'a> {
+    code: Code,
+    keys: Args<'a>,
+    argv: Args<'a>,
+    /// The restrictions on its commands.
+    pub(in crate::router) rules: Rules,
+}
+
+impl<'a> Prepared<'a> {
+    fn new(code: Code, rules: Rules, args: Args<'a>, key_count: usize) -> Self {
+        let end = FIRST_KEY + key_count;
+        Self { code, keys: args.slice(FIRST_KEY..end), argv: args.slice(end..), rules }
+    }
+
+    /// Detaches the script from the buffer of its arguments. [`Prepared::with_args`] attaches them again.
+    pub(in crate::router) fn without_args(self) -> Prepared<'static> {
+        let none = Args::new(&[], &[]);
+        Prepared { code: self.code, keys: none, argv: none, rules: self.rules }
+    }
+
+    /// Attaches the arguments of the command for which the script was prepared.
+    pub(in crate::router) fn with_args(self, args: Args<'_>) -> Prepared<'_> {
+        Prepared::new(self.code, self.rules, args, count_of_keys(args).unwrap_or(0))
+    }
+
+    pub(super) fn code(&self) -> &Code {
+        &self.code
+    }
+
+    pub(super) fn keys(&self) -> Args<'a> {
+        self.keys
+    }
+
+    pub(super) fn argv(&self) -> Args<'a> {
+        self.argv
+    }
+}
+
+impl Router {
+    /// Prepares the script that a command names. Returns `None` if this node does not have its text.
+    pub(in crate::router) fn prepare_script<'a>(
+        &mut self,
+        call: &Call<'a>,
+    ) -> Result<Option<Prepared<'a>>, CommandError> {
+        let Run::Script(kind) = call.command.run else { return Err(CommandError::Syntax) };
+        let key_count = count_of_keys(call.args)?;
+        let Some(Compiled { code, flags }) = self.find_code(kind, call.args.at(1))? else { return Ok(None) };
+        let rules = self.check_script_flags(call, flags)?;
+        Ok(Some(Prepared::new(code, rules, call.args, key_count)))
+    }
+
+    /// Whether a script, or one of its commands, is refused for lack of memory. It does not wait for eviction, since the
+    /// script has done so before it started.
+    pub(super) fn is_out_of_memory(&mut self, call: &Call<'_>) -> bool {
+        self.is_under_pressure() && self.room_for(&self.keys(call.command, call.args)) == Room::Full
+    }
+
+    /// Finds code by `name`, which is a text, a SHA1 or a function name, depending on `kind`.
+    fn find_code(&mut self, kind: Script, name: &[u8]) -> Result<Option<Compiled>, CommandError> {
+        let (interpreter, node) = (self.scripts.interpreter(), &self.node);
+        match kind {
+            Script::Text => interpreter.script_by_text(name, &node.scripts).map(Some),
+            Script::Sha => interpreter.script_by_sha(name, &node.scripts),
+            Script::Function => {
+                interpreter.sync_libraries(&node.libraries.load(), &*node.clock);
+                let libraries = node.libraries.load();
+                let (library, function) =
+                    libraries.function(name).ok_or(CommandError::other("ERR Function not found"))?;
+                let code = Code::Function { library: library.into(), name: function.name.clone() };
+                Ok(Some(Compiled { code, flags: Some(function.flags) }))
+            }
+        }
+    }
+
+    /// Checks that a script with these flags may start, and returns the rules for its commands.
+    fn check_script_flags(
+        &mut self,
+        call: &Call<'_>,
+        flags: Option<scripting::Flags>,
+    ) -> Result<Rules, CommandError> {
+        let only_reads = call.command.flags.has(Flags::READONLY);
+        // Without flags, each command is checked when the script calls it.
+        let Some(flags) = flags else { return Ok(Rules { only_reads, ignores_memory: false }) };
+        if only_reads && !flags.no_writes {
+            return Err(CommandError::other(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        if !flags.no_writes && !flags.allow_oom && self.is_out_of_memory(call) {
+            return Err(CommandError::OutOfMemory);
+        }
+        Ok(Rules { only_reads: only_reads || flags.no_writes, ignores_memory: true })
+    }
+}

@@ -1,0 +1,92 @@
+//! The state that the routers of one node share, and the mailboxes by which they reach each other.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+
+use super::{
+    LogPositions, PendingId, Router,
+    blocking::Registry,
+    forwarding::Journals,
+    workers::{Finished, Workers},
+};
+use crate::{commands::Reply, runtime::lock::lock};
+
+/// The reply to a blocked request, and the log positions of its writes.
+type Served = (PendingId, Reply, LogPositions);
+
+/// The state that the event loops and the workers of one node share.
+pub struct Shared {
+    registry: Registry,
+    workers: Workers,
+    journals: Journals,
+    mailboxes: Box<[Mailbox]>,
+}
+
+/// What other threads have done for one event loop. It has at most one entry for each pending request or step.
+#[derive(Default)]
+struct Mailbox {
+    /// Blocked requests that another loop has served.
+    served: Mutex<Vec<Served>>,
+    /// Results of workers.
+    finished: Mutex<Vec<Finished>>,
+    wake: Notify,
+}
+
+impl Shared {
+    /// Creates the state for a node with this many event loops.
+    pub fn new(loops: usize) -> Self {
+        Self {
+            registry: Registry::default(),
+            workers: Workers::default(),
+            journals: Journals::default(),
+            mailboxes: (0..loops).map(|_| Mailbox::default()).collect(),
+        }
+    }
+
+    /// Waits until the mailbox of event loop `index` has something for [`Router::handle_mailbox`].
+    pub async fn wait_for_mail(&self, index: usize) {
+        self.mailboxes[index].wake.notified().await;
+    }
+
+    pub(super) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
+    pub(super) fn workers(&self) -> &Workers {
+        &self.workers
+    }
+
+    pub(super) fn journals(&self) -> &Journals {
+        &self.journals
+    }
+
+    /// Sends the reply to a blocked request to the event loop of its client.
+    pub(super) fn send_reply(&self, index: usize, served: Served) {
+        lock(&self.mailboxes[index].served).push(served);
+        self.mailboxes[index].wake.notify_one();
+    }
+
+    /// Sends the result of a worker to the event loop of its task.
+    pub(super) fn send_result(&self, index: usize, finished: Finished) {
+        lock(&self.mailboxes[index].finished).push(finished);
+        self.mailboxes[index].wake.notify_one();
+    }
+}
+
+impl Router {
+    /// Takes the replies and results that other threads have sent to this event loop.
+    pub fn handle_mailbox(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let mailbox = &shared.mailboxes[self.index];
+        let served = std::mem::take(&mut *lock(&mailbox.served));
+        self.turn.rely_on_lease(!served.is_empty());
+        for (id, reply, written) in served {
+            self.answer_blocked(id, reply, written);
+        }
+        let finished = std::mem::take(&mut *lock(&mailbox.finished));
+        for (task, number, result) in finished {
+            self.handle_worker_result(task, number, result);
+        }
+    }
+}

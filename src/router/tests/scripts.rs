@@ -1,0 +1,178 @@
+//! Scripts whose keys are on several nodes, or that find out late what they need.
+
+use ringfort_protocol::OwnedArgs;
+
+use super::{super::scripts::Behavior, *};
+use crate::commands::{find, transactions::request::Call};
+
+impl Cluster {
+    /// Runs a script, with workers doing what they are given.
+    pub(super) fn eval(&mut self, node: usize, script: &str, keys: &[&str], rest: &[&str]) -> String {
+        self.begin_eval(node, script, keys, rest);
+        self.finish_eval(node)
+    }
+
+    /// Feeds a script to a node. Other nodes and workers do nothing yet.
+    fn begin_eval(&mut self, node: usize, script: &str, keys: &[&str], rest: &[&str]) {
+        let count = keys.len().to_string();
+        let mut words = vec!["eval", script, &count];
+        words.extend(keys);
+        words.extend(rest);
+        let mut bytes = Vec::new();
+        encode_command(&mut bytes, words.into_iter());
+        self.routers[node].begin_turn();
+        assert_eq!(self.sessions[node].receive(&bytes, &mut self.routers[node]), bytes.len());
+    }
+
+    fn finish_eval(&mut self, node: usize) -> String {
+        loop {
+            self.settle();
+            let mut any = false;
+            for router in &mut self.routers {
+                any |= router.run_queued_jobs();
+                router.handle_mailbox();
+                router.retry_held();
+            }
+            if !any {
+                self.settle();
+                return self.replies(node);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_script_runs_where_its_keys_are() {
+    let mut cluster = Cluster::new(3);
+    for (node, shard) in [(0, 0), (0, 1), (2, 1)] {
+        let key = key_of(shard, 0);
+        let reply = cluster.eval(node, "return {redis.call('incr', KEYS[1]), ARGV[1]}", &[&key], &["x"]);
+        assert!(reply.starts_with("*2 :") && reply.ends_with("$1 x "), "{reply}");
+    }
+    assert_eq!(cluster.run(1, &format!("get {}", key_of(1, 0))), "$1 2 ");
+    assert_eq!(cluster.under_way(), 0);
+}
+
+#[test]
+fn keys_of_several_nodes_are_changed_as_one() {
+    let mut cluster = Cluster::new(3);
+    let (a, b) = (key_of(1, 0), key_of(2, 0));
+    cluster.run(0, &format!("rpush {a} x y"));
+    let script =
+        "redis.call('rpush', KEYS[2], redis.call('lpop', KEYS[1])) return redis.call('llen', KEYS[2])";
+    for node in 0..2 {
+        assert_eq!(cluster.eval(node, script, &[&a, &b], &[]), format!(":{} ", node + 1));
+    }
+    assert_eq!(cluster.run(0, &format!("lrange {b} 0 -1")), "*2 $1 x $1 y ");
+    assert_eq!(cluster.run(0, &format!("exists {a}")), ":0 ");
+    assert_eq!(cluster.under_way(), 0);
+}
+
+#[test]
+fn keys_that_a_script_has_not_named_are_found() {
+    for declared in [0, 1] {
+        let mut cluster = Cluster::new(3);
+        let keys: Vec<String> = (0..6).map(|shard| key_of(shard, 0)).collect();
+        let names: Vec<&str> = keys.iter().map(String::as_str).collect();
+        // What it has written before it asked for more counts once.
+        let script =
+            "local sum = 0 for _, key in ipairs(ARGV) do sum = sum + redis.call('incr', key) end return sum";
+        for round in 1..=3 {
+            let reply = cluster.eval(0, script, &names[..declared], &names);
+            assert_eq!(reply, format!(":{} ", 6 * round), "{declared}");
+        }
+        for key in &keys {
+            assert_eq!(cluster.run(1, &format!("get {key}")), "$1 3 ");
+        }
+        assert_eq!(cluster.under_way(), 0);
+    }
+}
+
+#[test]
+fn a_script_that_has_changed_a_large_value_restarts_without_a_trace() {
+    let mut cluster = Cluster::new(2);
+    let (jobs, queue) = (key_of(0, 0), key_of(1, 0));
+    for job in 0..700 {
+        cluster.run(0, &format!("zadd {jobs} {job} {job:0>100}"));
+    }
+    let script = "if ARGV[1] == '' then return 0 end \
+                  return redis.call('rpush', ARGV[1], redis.call('zpopmin', KEYS[1])[1])";
+    assert_eq!(cluster.eval(0, script, &[&jobs], &[""]), ":0 ", "so far it keeps to its key");
+    let client = cluster.connect(0);
+    for command in ["hello 3", "client tracking on", &format!("zcard {jobs}")] {
+        assert!(!cluster.run(client, command).starts_with('-'), "{command}");
+    }
+    let node = Arc::clone(&cluster.routers[0].node);
+    let (shard, key) = (ringfort_cluster::ShardId(0), node.store.key(jobs.as_bytes()));
+    let mark = node.store.lock(shard).core.watch(0, key, true, 0);
+    let visible = || {
+        let shard = node.store.lock(shard);
+        let core = &shard.core;
+        (digest(&shard), core.log.end(), core.changes, core.is_unchanged(0, key, mark), node.pubsub.changes())
+    };
+    let before = visible();
+
+    cluster.begin_eval(0, script, &[&jobs], &[&queue]);
+    cluster.routers[0].announce_changes();
+    assert_eq!(visible(), before, "the run in place was abandoned");
+    assert_eq!(cluster.finish_eval(0), ":1 ");
+    assert_eq!(cluster.run(0, &format!("zcard {jobs}")), ":699 ");
+    assert_eq!(cluster.run(0, &format!("lpop {queue}")), format!("$100 {:0>100} ", 0));
+
+    let invalidated = node.pubsub.changes();
+    assert_eq!(cluster.eval(0, "return redis.call('del', KEYS[1])", &[&jobs], &[]), ":1 ");
+    cluster.routers[0].announce_changes();
+    assert!(node.pubsub.changes() > invalidated, "a run that finishes invalidates its keys");
+}
+
+#[test]
+fn a_transaction_with_a_flush_and_a_script_runs_on_a_worker() {
+    let mut cluster = Cluster::new(1);
+    let key = key_of(0, 0);
+    for command in [&format!("set {key} 5"), "multi", &format!("incr {key}"), "flushall"] {
+        cluster.run(0, command);
+    }
+    assert_eq!(cluster.eval(0, "return redis.call('incr', KEYS[1])", &[&key], &[]), "+QUEUED ");
+    assert_eq!(cluster.run(0, "exec"), "");
+    cluster.routers[0].retry_held();
+    assert_eq!(cluster.finish_eval(0), "*3 :6 +OK :1 ");
+}
+
+#[test]
+fn a_script_that_fails_on_several_nodes_leaves_what_it_has_written() {
+    let mut cluster = Cluster::new(3);
+    let (a, b) = (key_of(1, 0), key_of(2, 0));
+    let script = "redis.call('set', KEYS[1], 'x') redis.call('set', KEYS[2], 'y') error('mine')";
+    assert!(cluster.eval(0, script, &[&a, &b], &[]).starts_with("-ERR user_script:1: mine"));
+    assert_eq!(cluster.run(0, &format!("mget {a} {b}")), "*2 $1 x $1 y ");
+}
+
+#[test]
+fn a_long_script_runs_on_a_worker() {
+    let mut cluster = Cluster::new(1);
+    let key = key_of(0, 0);
+    let client = cluster.connect(0);
+    let script = "redis.call('set', KEYS[1], 'x') return redis.call('append', KEYS[1], 'y')";
+    let node = Arc::clone(&cluster.routers[0].node);
+    let args: OwnedArgs = ["eval", script, "1", &key].into_iter().collect();
+    let call = Call { command: find(b"eval").unwrap(), args: args.as_args(), db: 0 };
+    cluster.routers[0].note_behavior(&[call], Behavior::Long);
+    let mut bytes = Vec::new();
+    encode_command(&mut bytes, args.as_args().iter());
+    assert_eq!(cluster.sessions[0].receive(&bytes, &mut cluster.routers[0]), bytes.len());
+    cluster.settle();
+    // Its shard is taken when a worker begins.
+    cluster.feed(client, &format!("get {key}"));
+    assert_eq!((cluster.replies(0), cluster.replies(client)), (String::new(), "$-1 ".into()));
+    assert!(cluster.routers[0].run_queued_jobs());
+    cluster.routers[0].handle_mailbox();
+    cluster.settle();
+    assert_eq!(cluster.replies(0), ":2 ");
+    cluster.feed(client, &format!("get {key}"));
+    assert_eq!(cluster.replies(client), "$2 xy ");
+    assert_eq!(node.store.lock(ringfort_cluster::ShardId(0)).core.role, Role::Primary);
+    // It was quick, so the next one runs on the loop.
+    assert_eq!(cluster.eval(0, script, &[&key], &[]), ":2 ");
+    assert!(!cluster.routers[0].run_queued_jobs());
+    assert_eq!(cluster.under_way(), 0);
+}

@@ -1,0 +1,135 @@
+//! One slot rule takes the place of another while clients go on, and nodes learn of it one after the other.
+
+use ringfort_cluster::{NextRule, ShardId, SlotRule, Version};
+use tokio::sync::oneshot;
+
+use super::*;
+use crate::router::scatter::slot_rule::InTheWay;
+
+const RULE: &str = "bull:{*}:";
+
+fn rules(in_force: &str, next: Option<u64>) -> SlotRule {
+    let next = next.map(|since| NextRule { text: RULE.into(), by: member(0), since: Version(since) });
+    SlotRule { in_force: in_force.into(), next }
+}
+
+impl Cluster {
+    /// Has some nodes apply a topology with these rules.
+    fn apply(&mut self, nodes: &[usize], version: u64, slot_rule: &SlotRule) {
+        let count = self.routers.len();
+        let owner = |shard: u16| Some(usize::from(shard) % count);
+        let agreed = Topology { slot_rule: slot_rule.clone(), ..topology(count, version, owner) };
+        for node in nodes {
+            let router = &mut self.routers[*node];
+            assert_eq!(roles::adopt(&router.node, &agreed), []);
+            router.node.topology.store(Arc::new(agreed.clone()));
+            router.handle_topology();
+        }
+        self.retry();
+    }
+
+    fn retry(&mut self) {
+        for router in &mut self.routers {
+            router.begin_turn();
+            router.retry_held();
+        }
+        self.settle();
+    }
+
+    fn find_in_the_way(&mut self, since: u64) -> Option<InTheWay> {
+        let (tell, mut found) = oneshot::channel();
+        self.routers[0].find_in_the_way(Version(since), tell);
+        self.settle();
+        found.try_recv().ok()
+    }
+}
+
+#[test]
+fn no_two_nodes_look_for_a_key_in_two_slots_while_the_rule_changes() {
+    let mut cluster = Cluster::new(3);
+    let names: Vec<String> = (0..20).map(|number| format!("bull:mail:{number}")).collect();
+    cluster.apply(&[0, 1, 2], 2, &rules("", Some(2)));
+    for name in &names {
+        cluster.feed(1, &format!("append {name} v"));
+    }
+    cluster.feed(2, "append other:1 v");
+    cluster.settle();
+    assert_eq!(cluster.replies(1), "", "these keys may get other slots");
+    assert_eq!(cluster.replies(2), ":1 ");
+    assert_eq!(cluster.find_in_the_way(2), Some(Ok(None)));
+    let accepted = rules(RULE, None);
+    for node in [2, 0, 1] {
+        // Whoever has applied it serves in the new slot, and the others still refuse.
+        cluster.apply(&[node], 3, &accepted);
+    }
+    assert_eq!(cluster.replies(1), ":1 ".repeat(20));
+    for node in 0..3 {
+        assert_eq!(cluster.run(node, &format!("exists {}", names.join(" "))), ":20 ");
+    }
+    let shard = ShardId(ringfort_protocol::slot(b"mail") / (16384 / SHARDS));
+    let owner = &cluster.routers[usize::from(shard.0) % 3].node;
+    assert_eq!(owner.store.lock(shard).len(0), 20);
+    assert_eq!(cluster.under_way(), 0);
+}
+
+#[test]
+fn a_key_in_the_way_is_named_and_served_again_when_the_rule_is_dropped() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(0, "append bull:mail:wait v");
+    cluster.run(0, "append bull:{mail}:wait v");
+    cluster.apply(&[0, 1, 2], 2, &rules("", Some(2)));
+    cluster.feed(1, "append bull:mail:wait v");
+    assert_eq!(cluster.find_in_the_way(2), Some(Ok(Some(b"bull:mail:wait".to_vec()))));
+    assert_eq!(cluster.replies(1), "");
+    cluster.apply(&[0, 1, 2], 3, &rules("", None));
+    assert_eq!(cluster.replies(1), ":2 ");
+    assert_eq!(cluster.run(2, "get bull:mail:wait"), "$2 vv ");
+}
+
+#[test]
+fn a_client_that_waits_for_a_key_is_in_the_way() {
+    let mut cluster = Cluster::new(2);
+    cluster.feed(1, "blpop bull:mail:wait 0");
+    cluster.settle();
+    cluster.apply(&[0, 1], 2, &rules("", Some(2)));
+    assert_eq!(cluster.find_in_the_way(2), Some(Ok(Some(b"bull:mail:wait".to_vec()))));
+    cluster.apply(&[0, 1], 3, &rules("", None));
+    cluster.run(0, "rpush bull:mail:wait v");
+    assert_eq!(cluster.replies(1), "*2 $14 bull:mail:wait $1 v ");
+}
+
+#[test]
+fn the_search_waits_for_shards_whose_node_has_not_noted_the_rule() {
+    let mut cluster = Cluster::new(2);
+    cluster.apply(&[0], 2, &rules("", Some(2)));
+    let (tell, mut found) = oneshot::channel();
+    cluster.routers[0].find_in_the_way(Version(2), tell);
+    cluster.settle();
+    assert!(found.try_recv().is_err());
+    cluster.run(1, &format!("append {} v", key_of(1, 0)));
+    cluster.apply(&[1], 2, &rules("", Some(2)));
+    assert_eq!(found.try_recv(), Ok(Ok(None)));
+}
+
+#[test]
+fn a_transaction_over_several_shards_waits_for_its_slots() {
+    let mut cluster = Cluster::new(2);
+    cluster.apply(&[0, 1], 2, &rules("", Some(2)));
+    let commands = ["multi", "append bull:mail:1 a", "append bull:post:1 b", "append other c", "exec"];
+    commands.iter().for_each(|command| cluster.feed(0, command));
+    cluster.settle();
+    assert_eq!(cluster.replies(0), "+OK +QUEUED +QUEUED +QUEUED ");
+    cluster.apply(&[0, 1], 3, &rules(RULE, None));
+    assert_eq!(cluster.replies(0), "*3 :1 :1 :1 ");
+    assert_eq!(cluster.run(1, "exists bull:mail:1 bull:post:1 other"), ":3 ");
+}
+
+#[test]
+fn the_cluster_port_names_the_slot_that_a_client_computes() {
+    let mut cluster = Cluster::new(2);
+    cluster.apply(&[0, 1], 2, &rules(RULE, None));
+    let owner = usize::from(ringfort_protocol::slot(b"mail") / (16384 / SHARDS)) % 2;
+    cluster.sessions[1 - owner].client.door = PortKind::Cluster;
+    let slot = ringfort_protocol::slot(b"bull:mail:wait");
+    assert_eq!(cluster.run(1 - owner, "get bull:mail:wait"), format!("-MOVED {slot} 127.0.0.1:2 "));
+}

@@ -1,0 +1,95 @@
+//! Predicts the replies to commands that append to a large list or stream.
+//!
+//! Such a value stays at its primary, so each command on it costs a round trip. But the key is locked and the time is fixed, so
+//! the reply to one append tells the reply to the next. The coordinator answers the next one itself and queues it. The queue is
+//! sent in one request before anything else uses the key, and the real replies are compared with the predicted ones.
+
+use ringfort_protocol::reply;
+
+use crate::{
+    commands::transactions::request::Call,
+    router::{
+        scatter::{body, integer},
+        transactions::plan::OwnedCall,
+    },
+    store::objects::stream::StreamId,
+};
+
+/// Bytes of arguments from which on a queue is sent.
+const APPEND_BYTES_LIMIT: usize = 64 << 10;
+
+/// What the last append has revealed of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tail {
+    /// The length of a list.
+    List(i64),
+    /// The last id of a stream, which is not before the transaction's time.
+    Stream(StreamId),
+}
+
+/// The appends to one key that were answered, and not sent yet.
+#[derive(Debug)]
+pub(super) struct Appends {
+    tail: Tail,
+    /// Each command with its predicted reply.
+    queued: Vec<(OwnedCall, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl Appends {
+    /// Starts an empty queue after a command has run at the primary, if that was a successful append.
+    pub(super) fn after(call: &Call<'_>, reply: &[u8]) -> Option<Self> {
+        let tail = if is_push(call) {
+            Tail::List(integer(reply)?)
+        } else if adds_with_next_id(call) {
+            let (ms, seq) = str::from_utf8(body(reply)?).ok()?.split_once('-')?;
+            Tail::Stream(StreamId { ms: ms.parse().ok()?, seq: seq.parse().ok()? })
+        } else {
+            return None;
+        };
+        Some(Self { tail, queued: Vec::new(), bytes: 0 })
+    }
+
+    /// Queues a command and returns its reply, if that can be predicted and the queue has room.
+    pub(super) fn predict(&mut self, call: &Call<'_>) -> Option<Vec<u8>> {
+        if self.bytes >= APPEND_BYTES_LIMIT {
+            return None;
+        }
+        let mut predicted = Vec::new();
+        match &mut self.tail {
+            Tail::List(len) if is_push(call) => {
+                *len += call.args.len() as i64 - 2;
+                reply::int(&mut predicted, *len);
+            }
+            Tail::Stream(last) if adds_with_next_id(call) => {
+                *last = last.next()?;
+                reply::bulk(&mut predicted, last.text().as_bytes());
+            }
+            _ => return None,
+        }
+        let call = OwnedCall::from(call);
+        self.bytes += call.args.capacity();
+        self.queued.push((call, predicted.clone()));
+        Some(predicted)
+    }
+
+    /// The queued commands, each with its predicted reply.
+    pub(super) fn into_queued(self) -> Vec<(OwnedCall, Vec<u8>)> {
+        self.queued
+    }
+}
+
+fn is_push(call: &Call<'_>) -> bool {
+    matches!(call.command.name, "lpush" | "rpush")
+}
+
+/// Whether a command is `XADD key [MAXLEN [=|~] count] * field value …`.
+fn adds_with_next_id(call: &Call<'_>) -> bool {
+    let is = |at: usize, word: &[u8]| call.args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word));
+    let id_at = match is(2, b"maxlen") {
+        false => 2,
+        true if is(3, b"~") || is(3, b"=") => 5,
+        true => 4,
+    };
+    call.command.name == "xadd" && is(id_at, b"*") && (call.args.len() - id_at) % 2 == 1
+}

@@ -1,0 +1,165 @@
+//! Lua engines for scripts that wait for other nodes.
+//!
+//! Such a script runs as a coroutine on the event loop. It is suspended at each command, so it needs a Lua state and a stack of
+//! its own until it ends. Each loop has a pool of them.
+
+use std::{collections::VecDeque, time::Duration};
+
+use corosensei::{Coroutine, CoroutineResult, Yielder, stack::DefaultStack};
+use ringfort_cluster::lease::BootTime;
+use ringfort_protocol::{Args, OwnedArgs, Resp};
+
+use crate::{
+    router::scripts::{Interpreter, Prepared, log},
+    scripting::{self, Host, Interrupted, LogLevel},
+};
+
+/// Transactions with scripts that one loop runs at a time. Others wait before they take any lock.
+const ENGINES_LIMIT: usize = 64;
+
+/// While the Lua states of the node take more bytes than this, a loop runs only one such script at a time.
+const ENGINES_MEMORY_LIMIT: usize = 512 << 20;
+
+/// An engine is freed after it was idle for this long.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// A Lua state and a stack.
+pub(super) struct Engine {
+    pub(super) scripts: Box<Interpreter>,
+    stack: DefaultStack,
+}
+
+/// The idle engines of one loop, each with the time since when it is idle.
+#[derive(Default)]
+pub(super) struct Engines(VecDeque<(Engine, BootTime)>);
+
+impl Engines {
+    /// How many engines may be busy at the moment.
+    pub(super) fn limit() -> usize {
+        if scripting::heap_bytes() < ENGINES_MEMORY_LIMIT as u64 { ENGINES_LIMIT } else { 1 }
+    }
+
+    /// Takes the engine that was used last, or a new one. Returns `None` if the system has no memory for a stack.
+    pub(super) fn take(&mut self) -> Option<Engine> {
+        let new = || {
+            Some(Engine { scripts: Box::default(), stack: DefaultStack::new(scripting::Engine::STACK).ok()? })
+        };
+        self.0.pop_back().map(|(engine, _)| engine).or_else(new)
+    }
+
+    pub(super) fn put_back(&mut self, engine: Engine, now: BootTime) {
+        self.0.push_back((engine, now));
+    }
+
+    pub(super) fn free_idle(&mut self, now: BootTime) {
+        self.0.retain(|(_, since)| now < *since + IDLE);
+    }
+}
+
+/// Why a script is suspended.
+pub(super) enum Suspension {
+    /// It runs a command, and needs the reply in this version of RESP.
+    Call(OwnedArgs, Resp),
+    /// It asks whether its user may run a command.
+    MayRun(OwnedArgs),
+    /// It has computed for a while.
+    Check,
+}
+
+/// What a script is resumed with.
+pub(super) enum Resumption {
+    Reply(Vec<u8>),
+    MayRun(Option<bool>),
+    Continue,
+    /// The script must end.
+    Interrupt,
+}
+
+/// The Lua state of a script that has ended, and its reply.
+type Ended = (Box<Interpreter>, Vec<u8>);
+
+/// A script that has begun on an engine.
+pub(super) struct Running {
+    /// `None` after [`Running::finish`].
+    coroutine: Option<Coroutine<Resumption, Suspension, Ended>>,
+    result: Option<Ended>,
+}
+
+impl Running {
+    /// Sets a script up. It starts at the first [`Running::resume`].
+    pub(super) fn new(
+        engine: Engine,
+        script: Prepared<'static>,
+        args: OwnedArgs,
+        seed: u64,
+        resp: Resp,
+    ) -> Self {
+        let Engine { mut scripts, stack } = engine;
+        let coroutine = Coroutine::with_stack(stack, move |yielder, first| {
+            let reply = match first {
+                Resumption::Interrupt => Err(Interrupted),
+                _ => scripts.run(&script.with_args(args.as_args()), seed, resp, &mut Suspending(yielder)),
+            };
+            (scripts, reply.unwrap_or_default())
+        });
+        Self { coroutine: Some(coroutine), result: None }
+    }
+
+    /// Runs the script until it is suspended. Returns `None` once it has ended.
+    pub(super) fn resume(&mut self, resumption: Resumption) -> Option<Suspension> {
+        match self.coroutine.as_mut().filter(|coroutine| !coroutine.done())?.resume(resumption) {
+            CoroutineResult::Yield(suspension) => Some(suspension),
+            CoroutineResult::Return(result) => {
+                self.result = Some(result);
+                None
+            }
+        }
+    }
+
+    /// Interrupts the script unless it has ended. Returns the engine and the reply, which is empty after an interruption.
+    pub(super) fn finish(mut self) -> (Engine, Vec<u8>) {
+        self.interrupt();
+        let (coroutine, (scripts, reply)) =
+            self.coroutine.take().zip(self.result.take()).expect("the script has ended");
+        (Engine { scripts, stack: coroutine.into_stack() }, reply)
+    }
+
+    fn interrupt(&mut self) {
+        while self.resume(Resumption::Interrupt).is_some() {}
+    }
+}
+
+impl Drop for Running {
+    /// A suspended coroutine would be unwound, which the program is not built for.
+    fn drop(&mut self) {
+        self.interrupt();
+    }
+}
+
+/// The host of a script that runs as a coroutine.
+struct Suspending<'a>(&'a Yielder<Resumption, Suspension>);
+
+impl Host for Suspending<'_> {
+    fn call(&mut self, args: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Interrupted> {
+        let Resumption::Reply(bytes) = self.0.suspend(Suspension::Call(args.into(), resp)) else {
+            return Err(Interrupted);
+        };
+        *reply = bytes;
+        Ok(())
+    }
+
+    fn check(&mut self) -> Result<(), Interrupted> {
+        matches!(self.0.suspend(Suspension::Check), Resumption::Continue).then_some(()).ok_or(Interrupted)
+    }
+
+    fn log(&mut self, level: LogLevel, message: &[u8]) {
+        log(level, message);
+    }
+
+    fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
+        let Resumption::MayRun(may_run) = self.0.suspend(Suspension::MayRun(args.into())) else {
+            return None;
+        };
+        may_run
+    }
+}

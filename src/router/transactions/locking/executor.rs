@@ -1,0 +1,512 @@
+//! Runs the commands of one attempt, each where it is cheapest, and collects their effects.
+//!
+//! | the values of a command's keys | where it runs |
+//! | --- | --- |
+//! | small or missing | on copies in the coordinator's workspace |
+//! | large, and an [excerpt](crate::commands::transactions::excerpt) is enough | on excerpts in the workspace |
+//! | large, and the command repeats an [append](super::appends) | at the primary, later and together with others |
+//! | large, and all in one shard | in place at the primary |
+//! | otherwise | in the workspace, after the values were transferred in parts |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use ringfort_cluster::ShardId;
+use ringfort_protocol::Resp;
+
+use super::{
+    Abort, KeyName,
+    appends::Appends,
+    keyspace::Overlay,
+    large_values,
+    lock_set::{Body, LockSet},
+};
+use crate::{
+    commands::{
+        CommandError, Flags, Spread,
+        external::TOO_LARGE,
+        generic::carry::CARRY_LIMIT,
+        transactions::{
+            access::{Notification, Outcome, Read},
+            excerpt::{Contents, Excerpt, Need, needs},
+            request::Call,
+            workspace::{Context, Workspace, each_effect},
+        },
+    },
+    env::random::Dice,
+    node::Node,
+    router::{
+        OwnedRequest, Router,
+        blocking::with_key_subset,
+        copies::CHANGES_ALL,
+        routing::{Answer, Steps},
+        scatter::{BAD_PEER_REPLY, is_null},
+        transactions::plan::{OwnedCall, Work},
+    },
+    store::{Kind, log::put_record},
+};
+
+/// What a locked key counts against [`CARRY_LIMIT`] beside its name and its value.
+const KEY_BYTES: usize = 128;
+
+/// A round trip costs about as much as the transfer of this many bytes of a value. A value is transferred once the commands
+/// on it have cost as much as that would.
+const ROUND_TRIP_BYTES: usize = 4 << 10;
+
+/// A larger value is not transferred only to save round trips.
+const TRANSFERRED_BYTES: usize = 16 << 20;
+
+/// Where the present value of a locked key is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Location {
+    Workspace,
+    /// At the primary, with its size and the number of commands that have run there.
+    Primary {
+        bytes: usize,
+        calls: usize,
+    },
+}
+
+#[derive(Debug)]
+struct LockedKey {
+    shard: ShardId,
+    location: Location,
+    /// Whether the key existed when it was locked.
+    existed: bool,
+}
+
+/// What an attempt does in a shard whose keys it has used.
+#[derive(Debug, Default)]
+struct ShardWork {
+    effects: Vec<OwnedCall>,
+    /// Effects that were computed on excerpts, and that the primary needs before the next command on these keys.
+    unsent: Vec<u8>,
+}
+
+/// What the commands of an attempt have done, apart from their effects.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    /// The look-ups that have found a key, and those that have not.
+    pub(super) lookups: (u64, u64),
+    /// Whether a command has read all keys.
+    has_scanned: bool,
+    /// Keyspace events that were not taken yet.
+    pub(super) notifications: Vec<Notification>,
+}
+
+/// Runs the commands of one attempt.
+pub(super) struct Executor<'a> {
+    steps: &'a Steps,
+    request: &'a OwnedRequest,
+    locks: &'a LockSet<'a>,
+    node: Arc<Node>,
+    context: Context,
+    dice: Dice,
+    /// `None` while a worker has it.
+    workspace: Option<Workspace>,
+    keys: BTreeMap<KeyName, LockedKey>,
+    shards: BTreeMap<ShardId, ShardWork>,
+    /// The keys whose last command was an append at their primary; `None` if no replies are predicted.
+    appends: Option<BTreeMap<KeyName, Appends>>,
+    overlay: Overlay,
+    observed: Observed,
+    /// Whether a command has seen the time. Until then it advances, since locks may take long to get.
+    is_time_fixed: bool,
+    /// Bytes of keys, copies and effects.
+    bytes: usize,
+}
+
+impl<'a> Executor<'a> {
+    pub(super) async fn new(steps: &'a Steps, request: &'a OwnedRequest, locks: &'a LockSet<'a>) -> Self {
+        let (resp, silent, waited) = (request.resp, request.silent, request.waited);
+        let begin = move |router: &mut Router, _| {
+            let context = Context {
+                resp,
+                access: router.access(silent),
+                random: router.rng.roll(),
+                limits: router.settings.limits.clone(),
+                events: router.settings.events,
+                waited,
+                reply_limit: router.node.memory.allowance().for_one_buffer(),
+            };
+            (Arc::clone(&router.node), context)
+        };
+        let (node, context) = steps.with(begin).await;
+        Self {
+            steps,
+            request,
+            locks,
+            dice: Dice::new(context.random),
+            workspace: Some(Workspace::new(node.store.hash_seed, context.events)),
+            // Keyspace events keep the order of the commands only if each has run before the next.
+            appends: (!context.events.any()).then(BTreeMap::new),
+            node,
+            context,
+            keys: BTreeMap::new(),
+            shards: BTreeMap::new(),
+            overlay: Overlay::default(),
+            observed: Observed::default(),
+            is_time_fixed: false,
+            bytes: 0,
+        }
+    }
+
+    /// The time for all commands of the attempt, in Unix milliseconds. It does not advance after this call.
+    pub(super) fn now(&mut self) -> u64 {
+        self.is_time_fixed = true;
+        self.context.access.now
+    }
+
+    /// A random number.
+    pub(super) fn roll(&mut self) -> u64 {
+        self.dice.roll()
+    }
+
+    pub(super) fn observed(&mut self) -> &mut Observed {
+        &mut self.observed
+    }
+
+    /// Locks those of the keys that are not locked yet, all at once.
+    pub(super) async fn lock(&mut self, keys: impl Iterator<Item = (u8, &[u8])>) -> Result<(), Abort> {
+        let is_new = |(db, name): &(u8, &[u8])| !self.keys.contains_key(&KeyName::new(*db, name));
+        let new: BTreeSet<_> = keys.filter(is_new).collect();
+        self.read(new.into_iter().map(|(db, name)| Read { db, name, excerpt: Excerpt::Nothing }).collect())
+            .await
+    }
+
+    /// Makes every command wait for its real reply.
+    pub(super) fn disable_predictions(&mut self) {
+        self.appends = None;
+    }
+
+    /// Runs the appends that are still queued. The replies to the commands are valid only if this succeeds.
+    pub(super) async fn finish(&mut self) -> Result<(), Abort> {
+        let queues = self.appends.take().unwrap_or_default();
+        self.run_appends(queues).await
+    }
+
+    /// Sends large new values to their primaries, so that the commit only has to install them.
+    pub(super) async fn stage_large_values(&mut self) -> Result<(), Abort> {
+        for (shard, work) in &mut self.shards {
+            large_values::stage(self.locks, *shard, &mut work.effects, |key| !self.keys[key].existed).await?;
+        }
+        Ok(())
+    }
+
+    /// The effects for each shard whose keys were used.
+    pub(super) fn take_works(&mut self) -> BTreeMap<ShardId, Work> {
+        let work = |(shard, work): (ShardId, ShardWork)| {
+            (shard, Work { conditions: Vec::new(), calls: work.effects })
+        };
+        std::mem::take(&mut self.shards).into_iter().map(work).collect()
+    }
+
+    /// Whether the commands have used keys that `script` does not declare.
+    pub(super) fn has_strayed(&self, script: &Call<'_>) -> bool {
+        let declared: BTreeSet<(u8, &[u8])> = script.touched().collect();
+        self.observed.has_scanned || self.keys.keys().any(|key| !declared.contains(&(key.db(), key.name())))
+    }
+
+    /// Adds the committed attempt to the node's statistics.
+    pub(super) fn record_transaction(&self) {
+        self.node.record_transaction(self.keys.keys().map(KeyName::name));
+    }
+
+    /// The shard in which a key is locked.
+    pub(super) fn shard_of(&self, key: &KeyName) -> ShardId {
+        let store = &self.node.store;
+        self.keys.get(key).map_or_else(|| store.shard_of(store.key(key.name()).slot), |locked| locked.shard)
+    }
+
+    /// Runs a command on data, and returns its reply.
+    pub(super) async fn call(&mut self, call: &Call<'_>, resp: Resp) -> Result<Vec<u8>, Abort> {
+        let Call { command, args, db } = *call;
+        if call.finds_keys() || call.is_of_all() && command.flags.has(Flags::WRITE) {
+            return Ok(Answer::from(CHANGES_ALL).reply);
+        }
+        if call.is_of_all() {
+            self.observed.has_scanned = true;
+            let request = OwnedRequest { db, resp, ..self.request.step(command, args.into()) };
+            return self.overlay.read(self.steps, request).await;
+        }
+        let awaited: Vec<usize> = match command.spread {
+            Spread::InTurn => command.awaited(args).collect(),
+            _ => Vec::new(),
+        };
+        if awaited.len() < 2 || !command.takes(args.len() + 1 - awaited.len()) {
+            return self.call_on_keys(call, resp).await;
+        }
+        // The command takes from the first key that has data, so it can be tried on one key after the other.
+        let mut reply = Vec::new();
+        for first in 0..awaited.len() {
+            let args = with_key_subset(command, args, &awaited, first, 1);
+            reply = self.call_on_keys(&Call { args: args.as_args(), ..*call }, resp).await?;
+            if !is_null(&reply) {
+                break;
+            }
+        }
+        Ok(reply)
+    }
+
+    async fn call_on_keys(&mut self, call: &Call<'_>, resp: Resp) -> Result<Vec<u8>, Abort> {
+        let needs: Vec<(KeyName, Need<'_>)> =
+            needs(call).into_iter().map(|((db, name), need)| (KeyName::new(db, name), need)).collect();
+        if let Some(appends) = &mut self.appends {
+            if let [(key, _)] = &needs[..]
+                && let Some(reply) = appends.get_mut(key).and_then(|queue| queue.predict(call))
+            {
+                return Ok(reply);
+            }
+            let queues = needs.iter().filter_map(|(key, _)| appends.remove_entry(key)).collect();
+            self.run_appends(queues).await?;
+        }
+        let reads = needs.iter().filter_map(|(key, need)| {
+            let excerpt = match self.keys.get(key).map(|locked| locked.location) {
+                None => need.excerpt().unwrap_or(Excerpt::Nothing),
+                Some(Location::Workspace) => return None,
+                Some(Location::Primary { .. }) => need.excerpt()?,
+            };
+            Some(Read { db: key.db(), name: key.name(), excerpt })
+        });
+        self.read(reads.collect()).await?;
+        self.is_time_fixed = true;
+        for (key, _) in &needs {
+            self.shards.entry(self.keys[key].shard).or_default();
+        }
+        let primary = self.primary_for(call, &needs);
+        let (outcome, effects) = match primary {
+            Some(shard) => self.run_at_primary(shard, call, resp).await?,
+            None => {
+                for (key, _) in needs.iter().filter(|(_, need)| *need == Need::Whole) {
+                    self.transfer(key).await?;
+                }
+                self.run_in_workspace(call, resp).await?
+            }
+        };
+        if let (Some(appends), Some(_), [(key, _)]) = (&mut self.appends, primary, &needs[..]) {
+            appends.extend(Appends::after(call, &outcome.reply).map(|queue| (key.clone(), queue)));
+        }
+        self.keep(call, &needs, (outcome, effects), primary.is_some())
+    }
+
+    /// Runs queued appends at their primaries, all at once, and checks their predicted replies.
+    async fn run_appends(&mut self, queues: BTreeMap<KeyName, Appends>) -> Result<(), Abort> {
+        let mut queued: BTreeMap<ShardId, Vec<(KeyName, OwnedCall, Vec<u8>)>> = BTreeMap::new();
+        for (key, queue) in queues {
+            for (call, predicted) in queue.into_queued() {
+                queued.entry(self.keys[&key].shard).or_default().push((key.clone(), call, predicted));
+            }
+        }
+        if queued.is_empty() {
+            return Ok(());
+        }
+        let mut bodies = BTreeMap::new();
+        for (shard, calls) in &queued {
+            let calls = calls.iter().map(|(_, call, _)| call.as_call()).collect();
+            bodies.insert(*shard, Body { calls, ..self.body_for(*shard) });
+        }
+        let responses = self.locks.exchange(self.context.access.now, &bodies).await?;
+        for (calls, response) in queued.values().zip(responses) {
+            let replies = response.outcomes.iter().map(|outcome| &outcome.reply);
+            if !replies.eq(calls.iter().map(|(.., predicted)| predicted)) {
+                return Err(Abort::Mispredicted);
+            }
+            for ((key, call, _), outcome) in calls.iter().zip(response.outcomes) {
+                self.keep(
+                    &call.as_call(),
+                    &[(key.clone(), Need::Whole)],
+                    with_parsed_effects(outcome)?,
+                    true,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the result of a command, and returns its reply.
+    fn keep(
+        &mut self,
+        call: &Call<'_>,
+        needs: &[(KeyName, Need<'_>)],
+        (outcome, effects): (Outcome, Vec<OwnedCall>),
+        ran_at_primary: bool,
+    ) -> Result<Vec<u8>, Abort> {
+        self.count_bytes(outcome.effects.len())?;
+        self.record(call, needs, &outcome.kinds, effects, ran_at_primary)?;
+        self.observed.lookups.0 += outcome.lookups.0;
+        self.observed.lookups.1 += outcome.lookups.1;
+        self.observed.notifications.extend(outcome.notifications);
+        Ok(outcome.reply)
+    }
+
+    /// The shard at whose primary a command is to run; `None` if it runs in the workspace.
+    fn primary_for(&self, call: &Call<'_>, needs: &[(KeyName, Need<'_>)]) -> Option<ShardId> {
+        let shard = self.keys[&needs.iter().find(|(_, need)| *need == Need::Whole)?.0].shard;
+        let (mut all_bytes, mut all_calls) = (0, 0);
+        for (key, _) in needs {
+            let locked = &self.keys[key];
+            let Location::Primary { bytes, calls } = locked.location else { return None };
+            if locked.shard != shard {
+                return None;
+            }
+            (all_bytes, all_calls) = (all_bytes + bytes, all_calls + calls);
+        }
+        let has_paid_off = all_bytes <= TRANSFERRED_BYTES.min(all_calls * ROUND_TRIP_BYTES);
+        // The primary would run it on its event loop, while the coordinator can use a worker.
+        let is_long = call.command.takes_long(all_bytes, call.args) && !call.command.only_searches();
+        (!has_paid_off && !is_long || all_bytes > CARRY_LIMIT).then_some(shard)
+    }
+
+    /// Locks and reads keys, and puts what their primaries return into the workspace.
+    async fn read(&mut self, reads: Vec<Read<'_>>) -> Result<(), Abort> {
+        let mut bodies: BTreeMap<ShardId, Body<'_>> = BTreeMap::new();
+        for read in reads {
+            let shard = self.shard_of(&KeyName::new(read.db, read.name));
+            bodies.entry(shard).or_insert_with(|| self.body_for(shard)).reads.push(read);
+        }
+        if bodies.is_empty() {
+            return Ok(());
+        }
+        let responses = self.locks.exchange(self.context.access.now, &bodies).await?;
+        if !self.is_time_fixed {
+            self.context.access.now = self.steps.with(|router, _| router.now.wall).await;
+        }
+        for ((shard, body), response) in bodies.iter().zip(responses) {
+            for (read, (contents, records)) in body.reads.iter().zip(response.values) {
+                let location = match contents {
+                    Contents::Missing | Contents::Whole => Location::Workspace,
+                    Contents::Partial { bytes } => Location::Primary { bytes, calls: 0 },
+                };
+                let new = LockedKey { shard: *shard, location, existed: contents != Contents::Missing };
+                let locked = self.keys.entry(KeyName::new(read.db, read.name)).or_insert(new);
+                if location == Location::Workspace {
+                    locked.location = location;
+                }
+                self.count_bytes(KEY_BYTES + read.name.len() + records.len())?;
+                self.workspace.as_mut().expect("no worker runs").load(&records, &self.context)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An empty request that brings a shard's primary up to date.
+    fn body_for<'b>(&mut self, shard: ShardId) -> Body<'b> {
+        let unsent = self.shards.get_mut(&shard).map(|work| std::mem::take(&mut work.unsent));
+        Body { effects: unsent.unwrap_or_default(), ..Body::default() }
+    }
+
+    /// Brings the whole value of a key into the workspace, part by part.
+    async fn transfer(&mut self, key: &KeyName) -> Result<(), Abort> {
+        while self.keys[key].location != Location::Workspace {
+            self.read(vec![Read { db: key.db(), name: key.name(), excerpt: Excerpt::NextPart }]).await?;
+            // A primary on this node answers at once.
+            self.steps.turn().await;
+        }
+        Ok(())
+    }
+
+    async fn run_at_primary(
+        &mut self,
+        shard: ShardId,
+        call: &Call<'_>,
+        resp: Resp,
+    ) -> Result<(Outcome, Vec<OwnedCall>), Abort> {
+        let body = Body { calls: vec![*call], resp, random: self.dice.roll(), ..self.body_for(shard) };
+        let mut responses =
+            self.locks.exchange(self.context.access.now, &BTreeMap::from([(shard, body)])).await?;
+        let outcome =
+            responses.pop().and_then(|mut response| response.outcomes.pop()).ok_or(BAD_PEER_REPLY)?;
+        Ok(with_parsed_effects(outcome)?)
+    }
+
+    async fn run_in_workspace(
+        &mut self,
+        call: &Call<'_>,
+        resp: Resp,
+    ) -> Result<(Outcome, Vec<OwnedCall>), Abort> {
+        let context = Context { resp, random: self.dice.roll(), ..self.context.clone() };
+        let mut workspace = self.workspace.take().expect("no worker runs");
+        let bytes = || call.touched().map(|(db, name)| workspace.bytes_of(db, name)).sum();
+        let done = if call.command.looks_at_all && call.command.takes_long(bytes(), call.args) {
+            let call = OwnedCall::from(call);
+            let work = move |_: &mut Router| {
+                let done = with_parsed_effects(workspace.run(&call.as_call(), &context));
+                (workspace, done)
+            };
+            let (returned, done) = self.steps.on_worker(work).await;
+            workspace = returned;
+            done
+        } else {
+            with_parsed_effects(workspace.run(call, &context))
+        };
+        self.workspace = Some(workspace);
+        Ok(done?)
+    }
+
+    /// Keeps the effects of a command, and notes what has become of its keys. `kinds` are their types now.
+    fn record(
+        &mut self,
+        call: &Call<'_>,
+        needs: &[(KeyName, Need<'_>)],
+        kinds: &[Option<Kind>],
+        effects: Vec<OwnedCall>,
+        ran_at_primary: bool,
+    ) -> Result<(), CommandError> {
+        let mut written = BTreeSet::new();
+        for effect in effects {
+            let args = effect.args.as_args();
+            let key = KeyName::new(effect.db, effect.command.names(args).next().ok_or(BAD_PEER_REPLY)?);
+            let need = needs.binary_search_by(|(known, _)| known.cmp(&key)).map(|at| needs[at].1);
+            let (Ok(need), Some(locked)) = (need, self.keys.get_mut(&key)) else {
+                return Err(BAD_PEER_REPLY);
+            };
+            let work = self.shards.entry(locked.shard).or_default();
+            if !ran_at_primary && need == Need::Overwrite {
+                locked.location = Location::Workspace;
+            } else if !ran_at_primary && locked.location != Location::Workspace {
+                put_record(&mut work.unsent, effect.db, args.iter());
+            }
+            work.effects.push(effect);
+            written.insert(key);
+        }
+        for ((db, name), kind) in call.touched().zip(kinds) {
+            if let Some(key) = written.take(&KeyName::new(db, name)) {
+                self.overlay.note_write(&self.node.store, &key, self.keys[&key].existed, *kind);
+            }
+        }
+        let workspace = self.workspace.as_mut().expect("no worker runs");
+        for (key, _) in needs {
+            if let Some(LockedKey { location: Location::Primary { calls, .. }, .. }) = self.keys.get_mut(key)
+            {
+                *calls += 1;
+                workspace.unload(key.db(), key.name());
+            }
+        }
+        Ok(())
+    }
+
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), CommandError> {
+        self.bytes += bytes;
+        // A value that is moved counts as a copy and as effects.
+        if self.bytes > self.context.reply_limit.max(2 * CARRY_LIMIT) { Err(TOO_LARGE) } else { Ok(()) }
+    }
+}
+
+impl Drop for Executor<'_> {
+    fn drop(&mut self) {
+        if let Some(workspace) = self.workspace.take() {
+            workspace.free(&self.node.store);
+        }
+    }
+}
+
+fn with_parsed_effects(outcome: Outcome) -> Result<(Outcome, Vec<OwnedCall>), CommandError> {
+    let mut effects = Vec::new();
+    each_effect(&outcome.effects, |&Call { command, args, db }| {
+        effects.push(OwnedCall { command, args: args.into(), db });
+        Ok(())
+    })?;
+    Ok((outcome, effects))
+}

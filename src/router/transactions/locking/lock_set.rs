@@ -1,0 +1,220 @@
+//! The locks of one attempt, as its coordinator sees them: requests, renewals and release.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
+
+use ringfort_cluster::{ShardId, lease::BootTime};
+use ringfort_protocol::Resp;
+
+use super::{Abort, KeyName, owner::LOCK_TIME};
+use crate::{
+    commands::{
+        error::is_error,
+        transactions::{
+            access::{Header, Read, Request, Response},
+            message::Message,
+            request::Call,
+            vote::Vote,
+        },
+    },
+    router::{
+        OwnedRequest, Router,
+        routing::{Answer, Number, Route, Step, Steps, WaitEnd},
+        scatter::{BAD_PEER_REPLY, is_null},
+        transactions::Failed,
+    },
+    store::transactions::TransactionId,
+};
+
+/// Locks are renewed this often.
+const RENEWAL: Duration = LOCK_TIME.checked_div(4).expect("4 is not 0");
+
+/// The shards in which an attempt has asked for locks. The router shares it, to renew them.
+#[derive(Debug)]
+pub(super) struct Registration {
+    id: TransactionId,
+    shards: RefCell<BTreeSet<ShardId>>,
+    renew_at: Cell<BootTime>,
+}
+
+/// One request to one shard, without its header.
+#[derive(Debug, Default)]
+pub(super) struct Body<'a> {
+    pub(super) effects: Vec<u8>,
+    pub(super) reads: Vec<Read<'a>>,
+    pub(super) calls: Vec<Call<'a>>,
+    /// The version of RESP for their replies, and the seed of their random choices.
+    pub(super) resp: Resp,
+    pub(super) random: u64,
+}
+
+/// The locks of one attempt.
+pub(super) struct LockSet<'a> {
+    steps: &'a Steps,
+    request: &'a OwnedRequest,
+    registration: Rc<Registration>,
+    age: u64,
+}
+
+impl<'a> LockSet<'a> {
+    /// Begins an attempt with a new id. `age` is when the first attempt began.
+    pub(super) async fn new(steps: &'a Steps, request: &'a OwnedRequest, age: u64) -> Self {
+        let register = |router: &mut Router, _| {
+            let (id, renew_at) = (router.next_transaction(), Cell::new(router.now.instant() + RENEWAL));
+            let registration = Rc::new(Registration { id, shards: RefCell::default(), renew_at });
+            router.transactions.locking.registrations.push(Rc::downgrade(&registration));
+            registration
+        };
+        Self { steps, request, registration: steps.with(register).await, age }
+    }
+
+    pub(super) fn id(&self) -> TransactionId {
+        self.registration.id
+    }
+
+    /// Sends one request to each of these shards, and returns the responses in the order of the shards.
+    pub(super) async fn exchange(
+        &self,
+        now: u64,
+        bodies: &BTreeMap<ShardId, Body<'_>>,
+    ) -> Result<Vec<Response>, Abort> {
+        let may_wait = bodies.len() == 1 && self.registration.shards.borrow().is_empty();
+        let steps = bodies.iter().map(|(shard, body)| self.access(*shard, body, now, may_wait)).collect();
+        let numbers = self.steps.send_all(steps).await;
+        let mut open: BTreeMap<Number, _> = numbers.into_iter().zip(bodies.iter().enumerate()).collect();
+        let mut responses: Vec<Response> = bodies.keys().map(|_| Response::default()).collect();
+        let mut ending = None;
+        while !open.is_empty() {
+            let (number, answer) = match self.steps.next(ending.is_none()).await {
+                Ok(answered) => answered,
+                Err(how) => {
+                    // Requests that can be answered at once still count, however short the timeout is.
+                    self.steps.end(&open.keys().copied().collect::<Vec<_>>(), how).await;
+                    ending = Some(how);
+                    continue;
+                }
+            };
+            let Some((place, (shard, body))) = open.remove(&number) else { continue };
+            match response(*shard, body, answer, ending) {
+                Ok(response) => responses[place] = response,
+                Err(abort) => {
+                    for number in open.into_keys() {
+                        self.steps.give_up(number).await;
+                    }
+                    return Err(abort);
+                }
+            }
+        }
+        Ok(responses)
+    }
+
+    fn access(&self, shard: ShardId, body: &Body<'_>, now: u64, may_wait: bool) -> Step {
+        let header = Header {
+            id: self.id(),
+            age: self.age,
+            now,
+            random: body.random,
+            has_locks: !self.registration.shards.borrow_mut().insert(shard),
+            may_wait,
+            silent: self.request.silent,
+            resp3: body.resp == Resp::V3,
+        };
+        let (reads, calls) = (body.reads.clone(), body.calls.clone());
+        self.request
+            .message(shard, &Message::Access(Request { header, effects: &body.effects, reads, calls }))
+    }
+
+    /// Sends a part of a staged value.
+    pub(super) async fn stage(&self, shard: ShardId, records: &[u8]) -> Result<(), Abort> {
+        let answer = self.steps.run(self.request.message(shard, &Message::Stage(self.id(), records))).await;
+        // A primary on this node answers at once.
+        self.steps.turn().await;
+        match Vote::parse(&answer.reply) {
+            Some(Vote::Yes) => Ok(()),
+            _ => Err(abort_for(answer, None)),
+        }
+    }
+
+    /// Releases the locks in all shards but those that `keeps` accepts, without waiting for their primaries.
+    pub(super) async fn release_except(&self, keeps: impl Fn(ShardId) -> bool) {
+        let released: Vec<ShardId> =
+            self.registration.shards.borrow_mut().extract_if(.., |shard| !keeps(*shard)).collect();
+        if !released.is_empty() {
+            let id = self.id();
+            self.steps.with(move |router, _| router.notify_shards(Message::Release(id), released)).await;
+        }
+    }
+
+    /// Leaves the shards to the commit protocol. A release must not follow it: all shards may have voted *yes*.
+    pub(super) fn hand_over(&self) {
+        self.registration.shards.take();
+    }
+
+    /// Releases the locks of an attempt that has written nothing. Returns whether all have lasted until now.
+    pub(super) async fn unlock(&self) -> bool {
+        let steps = self.request.broadcast(self.registration.shards.take(), &Message::Unlock(self.id()));
+        self.steps.run_all(steps).await.iter().all(|answer| Vote::parse(&answer.reply) == Some(Vote::Yes))
+    }
+}
+
+/// Reads the answer of a shard.
+fn response(
+    shard: ShardId,
+    body: &Body<'_>,
+    answer: Answer,
+    ending: Option<WaitEnd>,
+) -> Result<Response, Abort> {
+    let keys = || body.reads.iter().map(|read| KeyName::new(read.db, read.name)).collect();
+    match Vote::parse(&answer.reply) {
+        Some(Vote::Busy) => Err(Abort::Conflict(shard, keys())),
+        Some(Vote::Elsewhere) => Err(Abort::SlotRuleChanges(keys())),
+        _ => Response::parse(&answer.reply, body.reads.len()).ok_or_else(|| abort_for(answer, ending)),
+    }
+}
+
+/// The consequence of an answer that is not the expected one.
+fn abort_for(answer: Answer, ending: Option<WaitEnd>) -> Abort {
+    // Nothing is prepared yet, so it is safe to start over whatever the shard has done.
+    if Vote::parse(&answer.reply).is_some() || answer.reply.starts_with(b"-UNKNOWN ") {
+        Abort::LockLost
+    } else if is_error(&answer.reply) {
+        Abort::Failed(Failed::Refused(answer))
+    } else if is_null(&answer.reply) {
+        Abort::Failed(ending.unwrap_or(WaitEnd::TimedOut).into())
+    } else {
+        BAD_PEER_REPLY.into()
+    }
+}
+
+impl Router {
+    /// Renews the locks of the attempts that have held them for a while.
+    pub(super) fn send_renewals(&mut self) {
+        let now = self.now.instant();
+        let mut due = Vec::new();
+        self.transactions.locking.registrations.retain(|registration| {
+            let Some(registration) = registration.upgrade() else { return false };
+            if now >= registration.renew_at.get() {
+                registration.renew_at.set(now + RENEWAL);
+                due.push((registration.id, registration.shards.borrow().iter().copied().collect()));
+            }
+            true
+        });
+        for (id, shards) in due {
+            self.notify_shards(Message::Renew(id), shards);
+        }
+    }
+
+    /// Sends a message to each of these shards, in a task of its own. A shard without a primary is left
+    /// out, since its locks are gone.
+    fn notify_shards(&mut self, message: Message<'static>, mut shards: Vec<ShardId>) {
+        shards.retain(|shard| self.route_of(*shard) != Route::Unserved);
+        self.spawn_detached(move |steps, request| async move {
+            steps.run_all(request.broadcast(shards, &message)).await;
+            Answer::default()
+        });
+    }
+}

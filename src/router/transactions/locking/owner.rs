@@ -1,0 +1,217 @@
+//! The primary's side: grants locks, reads the locked keys, and runs commands on them.
+
+use std::time::Duration;
+
+use ringfort_cluster::{codec, lease::BootTime};
+use ringfort_protocol::Resp;
+
+use crate::{
+    commands::{
+        Reply,
+        transactions::{
+            access::{self, Header, Outcome, Read, Response},
+            excerpt::{self, Contents, Stored},
+            shard::released,
+            staging::{self, STAGED},
+            vote::Vote,
+            workspace::{self, Context},
+        },
+    },
+    router::{LogPositions, Router, execution::settle, transactions::participant::Timing},
+    store::{
+        Access, Db, Key, Locked, Role, Shard,
+        transactions::{Held, TransactionId},
+    },
+};
+
+/// A lock expires if its coordinator is silent for this long.
+pub(super) const LOCK_TIME: Duration = Duration::from_millis(1_500);
+
+impl Router {
+    /// Answers a request to lock keys, read them, and run commands on them.
+    pub(in crate::router::transactions) fn grant_access(
+        &mut self,
+        shard: &mut Shard,
+        asked: &access::Request<'_>,
+        out: &mut Reply,
+    ) -> Timing {
+        let id = asked.header.id;
+        match self.lock_keys(shard, asked) {
+            None => return Timing::NotYet,
+            Some(Vote::Yes) => {}
+            Some(vote) => {
+                vote.write(out);
+                return if shard.unlock(id) { Timing::Now } else { Timing::Granted };
+            }
+        }
+        let context = self.context(&asked.header);
+        let read_all = |shard: &mut Shard| {
+            asked.reads.iter().map(|wanted| read(shard, id, wanted, context.access)).collect()
+        };
+        let mut response = Response::default();
+        let mut applied = Ok(());
+        if !asked.effects.is_empty() || shard.locks_mut().has_changes(id) {
+            let apply = |shard: &mut Shard, effects: &[u8]| {
+                applied = workspace::apply(shard, effects, &context.limits, context.access);
+            };
+            (response.values, _) = shard.run_uncommitted(id, asked.effects, apply, read_all);
+        } else {
+            response.values = read_all(shard);
+        }
+        if let Err(error) = applied {
+            out.error(&error);
+            return Timing::Granted;
+        }
+        for call in &asked.calls {
+            // The earlier changes are in place, so there is nothing to apply.
+            let (outcome, effects) =
+                shard.run_uncommitted(id, &[], |_, _| {}, |shard| workspace::run(shard, call, &context));
+            response.outcomes.push(Outcome { effects, ..outcome });
+        }
+        response.write(out);
+        Timing::Granted
+    }
+
+    /// Locks the keys of a request, or refuses by wait-die. Returns `None` if the request has to wait.
+    fn lock_keys(&self, shard: &mut Shard, asked: &access::Request<'_>) -> Option<Vote> {
+        let Header { id, age, has_locks, may_wait, .. } = asked.header;
+        let of_call = asked.calls.iter().flat_map(|call| call.touched()).map(|(_, name)| name);
+        let names = asked.reads.iter().map(|read| read.name).chain(of_call);
+        let keys: Vec<Key<'_>> = names.map(|name| self.node.store.key(name)).collect();
+        let core = &mut shard.core;
+        if keys.iter().any(|key| self.node.store.shard_of(key.slot) != core.id || core.is_elsewhere(*key)) {
+            return Some(Vote::Elsewhere);
+        }
+        let table = core.transactions.get_or_insert_default();
+        let is_admitted = match has_locks {
+            true => table.locks().has(id),
+            false => table.has_room() && !table.has_refused(id),
+        };
+        if !is_admitted {
+            return Some(Vote::No);
+        }
+        if !has_locks && table.locks().is_all_claimed(self.now.instant()) {
+            return (!may_wait).then_some(Vote::Busy);
+        }
+        let holder = table.oldest_holder(id, &Held::Keys(keys.iter().map(|key| key.hash).collect()));
+        let is_claimed = table.locks().has_older_claim((age, id), &keys, self.now.instant());
+        if is_claimed || holder.is_some() {
+            if !may_wait && (is_claimed || holder < Some((age, id))) {
+                return Some(Vote::Busy);
+            }
+            shard.locks_mut().claim((age, id), &keys, self.now.instant());
+            return None;
+        }
+        // A transaction that has lost its locks before, perhaps behind a large request on a slow link, gets more time.
+        let retried = Duration::from_millis(asked.header.now.saturating_sub(age));
+        shard.locks_mut().acquire(
+            id,
+            age,
+            &keys,
+            self.now.instant() + LOCK_TIME + retried.min(8 * LOCK_TIME),
+        );
+        Some(Vote::Yes)
+    }
+
+    fn context(&mut self, header: &Header) -> Context {
+        // The coordinator takes its time after the first locks are granted. Until then, this node's clock counts.
+        let now = if header.has_locks { header.now } else { header.now.max(self.now.wall) };
+        Context {
+            resp: if header.resp3 { Resp::V3 } else { Resp::V2 },
+            access: Access { now, ..self.access(header.silent) },
+            random: header.random,
+            limits: self.settings.limits.clone(),
+            events: self.settings.events,
+            waited: false,
+            reply_limit: self.node.memory.allowance().for_one_buffer(),
+        }
+    }
+
+    /// Applies a part of a staged value, and logs it for the replicas.
+    pub(in crate::router::transactions) fn stage_part(
+        &mut self,
+        shard: &mut Shard,
+        id: TransactionId,
+        records: &[u8],
+        out: &mut Reply,
+    ) -> Timing {
+        if !shard.locks_mut().has(id) {
+            Vote::No.write(out);
+            return Timing::Granted;
+        }
+        let access = self.access(false);
+        if let Err(error) = staging::apply(&mut shard.core, id, records, &self.settings.limits, access) {
+            out.error(&error);
+            return Timing::Granted;
+        }
+        shard.core.log_note([STAGED.name.as_bytes(), &codec::encode(&id), records].into_iter());
+        Vote::Yes.write(out);
+        Timing::Granted
+    }
+
+    /// Drops the staged values of transactions that have lost their locks without preparing, here and at the replicas.
+    pub(in crate::router::transactions) fn release_abandoned(&mut self, shard: &mut Shard) {
+        let Some(table) = shard.core.transactions.as_ref().filter(|_| shard.core.role == Role::Primary)
+        else {
+            return;
+        };
+        let is_abandoned = |id: &TransactionId| !table.locks().has(*id) && table.prepared(*id).is_none();
+        let abandoned: Vec<_> = table.all_staged().map(|(id, _)| id).filter(is_abandoned).collect();
+        for id in abandoned {
+            let before = shard.core.log.end();
+            shard.core.release(id);
+            shard.core.log_note(released(id).iter().map(Vec::as_slice));
+            self.outbox.note_logged(settle(
+                &self.node,
+                shard,
+                before,
+                &mut LogPositions::new(),
+                &mut self.waiters,
+            ));
+        }
+    }
+
+    /// Puts off the expiry of a transaction's locks.
+    pub(in crate::router::transactions) fn renew_locks(&self, shard: &mut Shard, id: TransactionId) {
+        shard.locks_mut().renew(id, self.now.instant() + LOCK_TIME);
+    }
+
+    /// Drops the locks whose coordinators are dead or silent, and all locks of a shard that this node no longer leads.
+    pub(in crate::router::transactions) fn expire_locks(&self, shard: &mut Shard) {
+        let Some(table) = &shard.core.transactions else { return };
+        let leads = matches!(shard.core.role, Role::Primary | Role::Sealed);
+        let has_expired = |&(id, expires_at): &(TransactionId, BootTime)| {
+            !leads || self.now.instant() >= expires_at || self.has_ended(id.by.member)
+        };
+        let expired: Vec<_> = table.locks().expiries().filter(has_expired).collect();
+        shard.locks_mut().expire_claims(self.now.instant());
+        if !expired.is_empty() {
+            expired.into_iter().for_each(|(id, _)| _ = shard.unlock(id));
+            self.node.store.settle(shard);
+            self.node.acked.notify_waiters();
+        }
+    }
+}
+
+/// Reads a locked key, and marks it as used.
+fn read(shard: &mut Shard, id: TransactionId, wanted: &Read<'_>, access: Access) -> (Contents, Vec<u8>) {
+    let Read { db, name, excerpt } = *wanted;
+    let key = shard.key(name);
+    if !shard.has(db, key) {
+        return (Contents::Missing, Vec::new());
+    }
+    let bytes = shard.bytes_of(db, key).saturating_sub(name.len());
+    let mut transfer = shard.locks_mut().replace_transfer(id, None);
+    let mut locked = [&mut *shard];
+    let data = Db::new(Locked::new(&mut locked, 1), db, access.now, access);
+    let contents = match data.inspect(key) {
+        None => excerpt::expired(db, name),
+        Some(entry) => {
+            entry.touch();
+            Stored { db, name, value: entry.value(), deadline: entry.deadline(), bytes }
+                .read(excerpt, &mut transfer)
+        }
+    };
+    shard.locks_mut().replace_transfer(id, transfer);
+    contents
+}

@@ -1,0 +1,183 @@
+//! Drives a script whose commands run in a transaction with locks.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use ringfort_cluster::lease::BootTime;
+use ringfort_protocol::{OwnedArgs, Resp};
+
+use super::{
+    Abort, Deferred, Scope,
+    engines::{Engine, Resumption, Running, Suspension},
+    executor::Executor,
+};
+use crate::{
+    commands::{CommandError, Flags, Reply, error::is_error},
+    node::Node,
+    router::{
+        OwnedRequest, Router, Shared,
+        execution::workers::Run,
+        routing::{Answer, Steps},
+        scripts::{Calls, INLINE_TIME, KILLED, NO_SCRIPT, Prepared},
+        transactions::plan::OwnedCall,
+    },
+};
+
+/// `SCRIPT KILL` ends a script that has run for this long. In a group, such a script ends the group and runs alone.
+const KILLABLE: Duration = Duration::from_millis(100);
+
+const NO_STACK: CommandError =
+    CommandError::other("OOM The system has no memory for the stack of this script");
+
+/// Runs a script, and returns its reply.
+pub(super) async fn run(
+    steps: &Steps,
+    request: &OwnedRequest,
+    scope: Scope,
+    executor: &mut Executor<'_>,
+    deferred: &mut Deferred,
+    call: &OwnedCall,
+) -> Result<Vec<u8>, Abort> {
+    deferred.run.recorder.begin_script();
+    let (own, user, now) = (call.clone(), request.user, executor.now());
+    let begin = move |router: &mut Router, _| {
+        let mut engine = router.transactions.locking.engines.take()?;
+        let script;
+        (engine, script) = router.prepare_on(engine, &own);
+        Some((engine, script, own, router.rights(user), Timer::new(router, scope)))
+    };
+    let (engine, script, call, rights, timer) = steps.with(begin).await.ok_or(NO_STACK)?;
+    let (engine, result) = match script {
+        Err(error) => (engine, Ok(Answer::from(error).reply)),
+        Ok(script) => {
+            let calls = Calls::new(call.db, script.rules, rights, now);
+            let mut running = Running::new(engine, script, call.args, executor.roll(), request.resp);
+            let mut driver = Driver { steps, executor, deferred, calls: Some(calls), timer };
+            let driven = driver.drive(&mut running).await;
+            let (engine, reply) = running.finish();
+            deferred.run.failures.end_script(&reply);
+            (engine, driven.map(|()| reply))
+        }
+    };
+    steps
+        .with(move |router, _| router.transactions.locking.engines.put_back(engine, router.now.instant()))
+        .await;
+    result
+}
+
+impl Router {
+    /// Compiles a script, or loads the libraries, in an engine of the pool.
+    fn prepare_on(
+        &mut self,
+        mut engine: Engine,
+        call: &OwnedCall,
+    ) -> (Engine, Result<Prepared<'static>, CommandError>) {
+        let own = self.scripts.replace_interpreter(Some(engine.scripts));
+        let script = self.prepare_script(&call.as_call());
+        engine.scripts = self.scripts.replace_interpreter(own).unwrap_or_default();
+        (engine, script.and_then(|script| script.map(Prepared::without_args).ok_or(NO_SCRIPT)))
+    }
+}
+
+struct Driver<'a, 'e> {
+    steps: &'a Steps,
+    executor: &'a mut Executor<'e>,
+    deferred: &'a mut Deferred,
+    /// `None` while the router has it.
+    calls: Option<Calls>,
+    timer: Timer,
+}
+
+impl Driver<'_, '_> {
+    async fn drive(&mut self, running: &mut Running) -> Result<(), Abort> {
+        let mut resumption = Resumption::Continue;
+        while let Some(suspension) = running.resume(resumption) {
+            resumption = match suspension {
+                Suspension::Call(args, resp) => Resumption::Reply(self.call(args, resp).await?),
+                Suspension::MayRun(args) => {
+                    Resumption::MayRun(self.calls.as_ref().and_then(|calls| calls.may_run(args.as_args())))
+                }
+                Suspension::Check => Resumption::Continue,
+            };
+            self.timer.check(self.steps).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a command for `redis.call`.
+    async fn call(&mut self, args: OwnedArgs, resp: Resp) -> Result<Vec<u8>, Abort> {
+        let (mut calls, mut deferred) =
+            (self.calls.take().expect("one call at a time"), mem::take(self.deferred));
+        let check = move |router: &mut Router, _| {
+            let mut out = Reply::new(resp);
+            deferred.swap_with(router);
+            let checked = calls.next(router, args.as_args(), &mut out).map(|call| (call.command, call.db));
+            deferred.swap_with(router);
+            (calls, deferred, checked.map(|(command, db)| OwnedCall { command, args, db }).ok_or(out))
+        };
+        let (calls, deferred, checked) = self.steps.with(check).await;
+        *self.deferred = deferred;
+        let calls = self.calls.insert(calls);
+        let call = match checked {
+            Ok(call) => call,
+            Err(out) => return Ok(out.into_bytes()),
+        };
+        let reply = self.executor.call(&call.as_call(), resp).await?;
+        self.deferred.take_events(self.executor);
+        let flags = call.command.flags;
+        if is_error(&reply) {
+            self.deferred.run.failures.add(None, &reply);
+        } else if flags.has(Flags::WRITE) {
+            // As in Redis, only a script's first write is refused for lack of memory.
+            let is_first = !mem::replace(&mut calls.has_written, true);
+            self.deferred.needs_memory |=
+                is_first && flags.has(Flags::DENYOOM) && !calls.rules.ignores_memory;
+        }
+        Ok(reply)
+    }
+}
+
+/// Shares the event loop with other clients, and lets `SCRIPT KILL` end a long script.
+struct Timer {
+    node: Arc<Node>,
+    shared: Arc<Shared>,
+    scope: Scope,
+    began: BootTime,
+    slice_began: BootTime,
+    /// Set once the script can be killed.
+    run: Option<Arc<Run>>,
+}
+
+impl Timer {
+    fn new(router: &Router, scope: Scope) -> Self {
+        let (node, shared) = (Arc::clone(&router.node), Arc::clone(&router.shared));
+        let began = BootTime(node.clock.boot());
+        Self { node, shared, scope, began, slice_began: began, run: None }
+    }
+
+    async fn check(&mut self, steps: &Steps) -> Result<(), CommandError> {
+        let now = BootTime(self.node.clock.boot());
+        if now < self.slice_began + INLINE_TIME {
+            return Ok(());
+        }
+        if self.run.is_none() && now >= self.began + KILLABLE {
+            if self.scope == Scope::Group {
+                return Err(KILLED);
+            }
+            self.shared.workers().begin(self.run.insert(Run::new(&self.node)));
+        }
+        steps.turn().await;
+        self.slice_began = BootTime(self.node.clock.boot());
+        match &self.run {
+            Some(run) if run.must_stop(&self.node) => Err(KILLED),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        if let Some(run) = &self.run {
+            self.shared.workers().end(run);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! What a transaction does in each shard, and how it can end.
+
+use std::collections::BTreeMap;
+
+use ringfort_cluster::ShardId;
+use ringfort_protocol::OwnedArgs;
+
+use crate::{
+    commands::{
+        Command, CommandError,
+        transactions::request::{Call, Condition},
+    },
+    store::transactions::TransactionId,
+};
+
+/// A [`Call`] that owns its arguments.
+#[derive(Clone, Debug)]
+pub(in crate::router) struct OwnedCall {
+    pub(in crate::router) command: &'static Command,
+    pub(in crate::router) args: OwnedArgs,
+    pub(in crate::router) db: u8,
+}
+
+impl OwnedCall {
+    pub(in crate::router) fn as_call(&self) -> Call<'_> {
+        Call { command: self.command, args: self.args.as_args(), db: self.db }
+    }
+}
+
+impl From<&Call<'_>> for OwnedCall {
+    fn from(call: &Call<'_>) -> Self {
+        Self { command: call.command, args: call.args.into(), db: call.db }
+    }
+}
+
+/// The part of a transaction for one shard.
+#[derive(Debug, Default)]
+pub(in crate::router) struct Work {
+    pub(in crate::router) conditions: Vec<Condition>,
+    pub(in crate::router) calls: Vec<OwnedCall>,
+}
+
+/// A transaction that is ready for the commit protocol.
+#[derive(Debug, Default)]
+pub(in crate::router) struct Plan {
+    pub(in crate::router) works: BTreeMap<ShardId, Work>,
+    /// The calls are the effects of commands whose replies are known already.
+    pub(in crate::router) are_effects: bool,
+    /// The transaction is applied even if memory is full.
+    pub(in crate::router) ignores_memory: bool,
+    /// The attempt that has locked the keys and computed the effects, if there is one.
+    pub(in crate::router) locked: Option<LockedAttempt>,
+}
+
+/// An attempt that holds locks in all shards of its plan. It is prepared only once: after a *no* its effects are outdated.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::router) struct LockedAttempt {
+    pub(super) id: TransactionId,
+    /// When the first attempt began, in Unix milliseconds.
+    pub(super) age: u64,
+    /// The time at which its commands have run, in Unix milliseconds.
+    pub(super) now: u64,
+}
+
+/// The result of the commit protocol.
+#[derive(Debug)]
+pub(in crate::router) enum Outcome {
+    /// The transaction was applied. Has the array of replies of each shard; `None` where a failover has lost it.
+    Applied(BTreeMap<ShardId, Option<Vec<u8>>>),
+    /// Aborted, because a watched key has changed.
+    Changed,
+    /// Aborted, because a value has changed since it was copied, or a lock was lost.
+    Stale,
+    /// Aborted, because the slot rule changes and a key may be in another shard.
+    Elsewhere,
+    /// Aborted with this error. If that is `UNKNOWN`, the transaction may still be applied.
+    Refused(CommandError),
+}

@@ -1,0 +1,207 @@
+//! Finishes what the commit protocol leaves open.
+//!
+//! A prepared transaction whose outcome is unknown is *decided* by asking all its shards. An applied one is *settled*: its
+//! shards forget it once the replicas of all of them have applied it. The coordinator does both, and a participant does if
+//! the coordinator is dead or silent.
+
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+
+use ringfort_cluster::{ShardId, Topology, lease::BootTime};
+
+use super::coordinator::Verdict;
+use crate::{
+    commands::transactions::{
+        message::Message,
+        shard::{options_of, request_of},
+    },
+    router::{
+        OwnedRequest, Router,
+        routing::{Answer, HOLD_TIMEOUT, Step, Steps},
+    },
+    store::{
+        Role,
+        transactions::{Prepared, TransactionId, Transactions},
+    },
+};
+
+/// A participant asks the other shards after this much silence.
+const PATIENCE: Duration = Duration::from_millis(100);
+
+/// While the coordinator lives, a large transaction gets this much time for each of its words, up to [`LONGEST_GRACE`].
+const GRACE_PER_WORD: Duration = Duration::from_micros(20);
+const LONGEST_GRACE: Duration = Duration::from_secs(60);
+
+/// A participant settles an applied transaction after this long, if the coordinator is dead.
+const SETTLE_AFTER: Duration = Duration::from_secs(1);
+
+/// A transaction with all its shards.
+type Spread = (TransactionId, Arc<[ShardId]>);
+
+/// Transactions by shard.
+type ByShard = BTreeMap<ShardId, Vec<TransactionId>>;
+
+/// The transactions that one event loop still has to decide or to settle.
+#[derive(Debug, Default)]
+pub(super) struct Unsettled {
+    undecided: Vec<Spread>,
+    applied: ByShard,
+}
+
+impl Unsettled {
+    pub(super) fn add_undecided(&mut self, id: TransactionId, shards: Arc<[ShardId]>) {
+        self.undecided.push((id, shards));
+    }
+
+    pub(super) fn add_applied(&mut self, id: TransactionId, shards: &[ShardId]) {
+        shards.iter().for_each(|shard| self.applied.entry(*shard).or_default().push(id));
+    }
+
+    fn put_back(&mut self, applied: ByShard) {
+        for (shard, ids) in applied {
+            self.applied.entry(shard).or_default().extend(ids);
+        }
+    }
+}
+
+/// The transactions of one shard that its primary takes over from their coordinators.
+#[derive(Default)]
+struct Orphans {
+    prepared: Vec<Spread>,
+    applied: Vec<Spread>,
+}
+
+impl Orphans {
+    /// Finds them in a shard's table. Each is not found again for as long as a request waits for a primary.
+    fn take(table: &mut Transactions, topology: &Topology, now: BootTime) -> Self {
+        let (mut orphans, again) = (Self::default(), now + HOLD_TIMEOUT);
+        for (id, prepared) in table.all_prepared() {
+            let silence = now.since(prepared.heard);
+            if silence >= PATIENCE
+                && (!topology.is_alive(id.by.member) || silence >= grace(prepared))
+                && !ringfort_cluster::host::mistake("keep_orphaned_reservations")
+            {
+                prepared.heard = again;
+                orphans.prepared.push((*id, Arc::clone(&prepared.shards)));
+            }
+        }
+        for (id, applied) in table.all_applied() {
+            if !topology.is_alive(id.by.member) && now.since(applied.heard) >= SETTLE_AFTER {
+                applied.heard = again;
+                orphans.applied.push((*id, Arc::clone(&applied.shards)));
+            }
+        }
+        table.forget_coordinators(|member| topology.is_alive(member));
+        orphans
+    }
+}
+
+/// The time that a coordinator gets to prepare a transaction in all shards. Asking a shard that has not got its part yet
+/// aborts the attempt, so a large transaction would never finish without it. The size is estimated from one part; if that is
+/// too little, the time grows with each retry.
+fn grace(prepared: &Prepared) -> Duration {
+    let logged = prepared.request.as_args();
+    let Some(options) = options_of(logged) else { return Duration::ZERO };
+    let words = request_of(logged).len().saturating_mul(options.shards.len());
+    let retried = Duration::from_millis(options.now.saturating_sub(options.age));
+    let for_size = GRACE_PER_WORD.saturating_mul(words.try_into().unwrap_or(u32::MAX));
+    for_size.saturating_add(retried.saturating_mul(2)).min(LONGEST_GRACE)
+}
+
+impl Router {
+    /// Decides and settles the transactions that this loop has coordinated.
+    pub(super) fn settle_own_transactions(&mut self) {
+        let Unsettled { undecided, applied } = mem::take(&mut self.transactions.unsettled);
+        if !applied.is_empty() {
+            self.spawn_detached(move |steps, request| settle(steps, request, applied));
+        }
+        for (id, shards) in undecided {
+            self.spawn_detached(move |steps, request| async move {
+                let decision = decide(&steps, &request, id, &shards).await;
+                let note = move |router: &mut Router, _| match decision {
+                    Decision::Committed => router.transactions.unsettled.add_applied(id, &shards),
+                    Decision::Aborted => {}
+                    Decision::Unknown => router.transactions.unsettled.add_undecided(id, shards),
+                };
+                steps.with(note).await;
+                Answer::default()
+            });
+        }
+    }
+
+    /// Expires locks, and takes over transactions whose coordinators are dead or silent. One loop calls this periodically.
+    pub(in crate::router) fn recover_transactions(&mut self) {
+        let node = Arc::clone(&self.node);
+        for id in node.store.in_transactions.take() {
+            let Some(mut shard) = node.store.try_lock_keys(id) else {
+                node.store.in_transactions.add(id);
+                continue;
+            };
+            self.expire_locks(&mut shard);
+            self.release_abandoned(&mut shard);
+            let core = &mut shard.core;
+            if core.role == Role::Sealed {
+                // The handover may be cancelled.
+                node.store.in_transactions.add(id);
+            }
+            let is_primary = core.role == Role::Primary;
+            let Some(table) = core.transactions.as_deref_mut().filter(|_| is_primary) else { continue };
+            let orphans = Orphans::take(table, self.topology(), self.now.instant());
+            core.drop_empty_table();
+            if core.transactions.is_some() {
+                node.store.in_transactions.add(id);
+            }
+            drop(shard);
+            self.adopt(orphans);
+        }
+    }
+
+    fn adopt(&mut self, orphans: Orphans) {
+        for (id, shards) in orphans.prepared {
+            self.spawn_detached(move |steps, request| async move {
+                decide(&steps, &request, id, &shards).await;
+                Answer::default()
+            });
+        }
+        for (id, shards) in orphans.applied {
+            let applied = shards.iter().map(|shard| (*shard, vec![id])).collect();
+            self.spawn_detached(move |steps, request| settle(steps, request, applied));
+        }
+    }
+}
+
+enum Decision {
+    Committed,
+    Aborted,
+    /// A shard has not answered.
+    Unknown,
+}
+
+/// Asks all shards whether they have prepared a transaction, and commits or aborts it accordingly.
+async fn decide(steps: &Steps, request: &OwnedRequest, id: TransactionId, shards: &[ShardId]) -> Decision {
+    let all = |message: Message<'_>| request.broadcast(shards.iter().copied(), &message);
+    let answers = steps.run_all(all(Message::Query(id))).await;
+    let verdicts = || shards.iter().zip(&answers).map(|(shard, answer)| Verdict::of(*shard, answer));
+    if verdicts().any(|verdict| matches!(verdict, Verdict::No)) {
+        steps.run_all(all(Message::Release(id))).await;
+        Decision::Aborted
+    } else if verdicts().all(|verdict| matches!(verdict, Verdict::Yes)) {
+        steps.run_all(all(Message::Commit(id))).await;
+        Decision::Committed
+    } else {
+        Decision::Unknown
+    }
+}
+
+/// Has shards forget transactions once the replicas of all of them have applied these.
+async fn settle(steps: Steps, request: Arc<OwnedRequest>, applied: ByShard) -> Answer {
+    let all = |message: fn(Vec<TransactionId>) -> Message<'static>| -> Vec<Step> {
+        applied.iter().map(|(shard, ids)| request.message(*shard, &message(ids.clone()))).collect()
+    };
+    let answers = steps.run_all(all(Message::Settle)).await;
+    if answers.iter().all(|answer| answer.reply == b"+OK\r\n") {
+        steps.run_all(all(Message::Forget)).await;
+    } else {
+        steps.with(move |router, _| router.transactions.unsettled.put_back(applied)).await;
+    }
+    Answer::default()
+}

@@ -1,0 +1,93 @@
+//! Group commit for pipelined scripts that use undeclared keys of other shards.
+//!
+//! Such scripts run one after the other, and each would pay for its own locks and its own commit. A group runs them as one
+//! transaction, which no client can tell from running them without a pause. If the group is refused, each script runs alone,
+//! so that an error reaches only the script that causes it.
+
+use std::sync::Arc;
+
+use super::{
+    entry::{Failed, call_of},
+    locking::{self, Scope},
+};
+use crate::{
+    commands::transactions::request::Call,
+    router::{
+        LogPositions, OwnedRequest, ReplyTo, Request, Router,
+        routing::{Answer, Steps},
+        scripts::fetch_script_texts,
+    },
+};
+
+/// Scripts in one group. Other clients of its keys wait for all of them.
+const GROUP_LIMIT: usize = 32;
+
+/// Bytes of arguments from which on a group takes no further script.
+const GROUP_BYTES_LIMIT: usize = 256 << 10;
+
+/// Consecutive scripts of one connection.
+#[derive(Debug, Default)]
+pub struct ScriptGroup {
+    scripts: Vec<(ReplyTo, OwnedRequest)>,
+    bytes: usize,
+}
+
+impl ScriptGroup {
+    /// Adds a script for which [`Router::is_groupable`] holds. The state of its connection must be that of the earlier ones.
+    pub fn push(&mut self, reply_to: ReplyTo, request: Request<'_>) {
+        debug_assert!(!self.is_full());
+        let request = request.to_owned();
+        self.bytes += request.args.capacity();
+        self.scripts.push((reply_to, request));
+    }
+
+    /// Whether the group takes no further script.
+    pub fn is_full(&self) -> bool {
+        self.scripts.len() >= GROUP_LIMIT || self.bytes >= GROUP_BYTES_LIMIT
+    }
+}
+
+impl Router {
+    /// Whether a script gains from a group: it has declared keys, and is known to use others in further shards.
+    pub fn is_groupable(&mut self, script: &Call<'_>) -> bool {
+        self.can_lock() && script.touched().next().is_some() && self.has_strayed(script)
+    }
+
+    /// Runs a group. Its connection must have no other request under way until the last script is answered.
+    pub fn handle_script_group(&mut self, group: ScriptGroup) {
+        if let [(reply_to, request)] = &group.scripts[..] {
+            let request = request.as_request();
+            let keys = self.keys(request.command, request.args);
+            return self.handle_request(*reply_to, request, &keys, self.place(&request, &keys));
+        }
+        self.spawn_detached(|steps, _| run(steps, group.scripts));
+    }
+}
+
+async fn run(steps: Steps, scripts: Vec<(ReplyTo, OwnedRequest)>) -> Answer {
+    let complete = async |reply_to: ReplyTo, reply: Vec<u8>, written: LogPositions| {
+        steps.with(move |router, _| router.complete(reply_to, reply, written)).await;
+    };
+    let Some((_, first)) = scripts.first() else { return Answer::default() };
+    let (first, calls) = (Arc::new(first.clone()), scripts.iter().map(|(_, script)| call_of(script)));
+    let (calls, mut written): (Vec<_>, _) = (calls.collect(), LogPositions::new());
+    fetch_script_texts(&steps, &first, &calls).await;
+    let replies = match locking::run(&steps, &first, Scope::Group, &calls, &[], &mut written).await {
+        Ok(completed) => completed.replies,
+        // The group may still be applied, so no script of it may run again.
+        Err(Failed::Refused(answer)) if answer.reply.starts_with(b"-UNKNOWN ") => {
+            vec![answer.reply; calls.len()]
+        }
+        Err(_) => {
+            for (reply_to, script) in scripts {
+                let Answer { reply, written, .. } = steps.run(script).await;
+                complete(reply_to, reply, written).await;
+            }
+            return Answer::default();
+        }
+    };
+    for ((reply_to, _), reply) in scripts.iter().zip(replies) {
+        complete(*reply_to, reply, std::mem::take(&mut written)).await;
+    }
+    Answer::default()
+}

@@ -1,0 +1,54 @@
+//! The primary's check before the slot rule changes: no key of the shard may get another slot.
+
+use ringfort_cluster::{Version, codec};
+
+use super::participant::{Timing, UNREADABLE};
+use crate::{
+    commands::{
+        Reply,
+        transactions::{REQUEST, shard::request_of},
+    },
+    router::Router,
+    store::{Shard, copy::Position, slot_rules::Found, transactions::Prepared},
+};
+
+/// Keys that one request examines: some hundred microseconds of work.
+const KEYS_SEARCHED: usize = 2_000;
+
+impl Router {
+    /// Examines some keys for one that the next slot rule would move. "None" is reported only once the in-sync replicas have
+    /// the log, because one of them may be promoted.
+    pub(super) fn search_slots(
+        &self,
+        shard: &mut Shard,
+        since: Version,
+        from: Position,
+        out: &mut Reply,
+    ) -> Timing {
+        shard.hide_uncommitted();
+        if !shard.slots().contains(&from.slot) {
+            out.error(&UNREADABLE);
+            return Timing::Now;
+        }
+        let next = shard.core.next_slot_rule().filter(|next| next.since == since);
+        if next.is_none() && shard.core.adopted < since {
+            return Timing::NotYet;
+        }
+        let rules = self.node.store.slot_rules();
+        let holds_moving_key = |prepared: &Prepared| {
+            REQUEST.names(request_of(prepared.request.as_args())).any(|name| rules.moves(name))
+        };
+        if shard.core.transactions.as_deref_mut().is_some_and(|table| {
+            table.locks().names().any(|name| rules.moves(name))
+                || table.all_prepared().any(|(_, prepared)| holds_moving_key(prepared))
+        }) {
+            return Timing::NotYet;
+        }
+        let found = shard.find_in_the_way(from, KEYS_SEARCHED, self.now.wall);
+        if found == Found::Leaving {
+            return Timing::NotYet;
+        }
+        out.bulk(&codec::encode(&found));
+        if found == Found::Nothing { Timing::OnceReplicated } else { Timing::Now }
+    }
+}

@@ -1,0 +1,114 @@
+//! A turn of the event loop: the commands that run between two flushes share one time and one set of settings.
+//!
+//! A command runs if the node holds its lease at the start of the turn. Its reply leaves only if the same incarnation still
+//! holds the lease at the end, by the exact clock.
+
+use std::{mem, sync::atomic::Ordering};
+
+use super::Router;
+use crate::{clients::Pause, env::Ticker};
+
+/// The state of the current turn.
+#[derive(Debug)]
+pub(super) struct Turn {
+    ticker: Ticker,
+    /// The coarse clock at the start of the turn, if [`Router::continue_turn`] may continue it.
+    began: Option<u64>,
+    pause: Pause,
+    /// Whether a reply has relied on the lease since [`Router::take_ran`].
+    ran: bool,
+    /// Whether one has since the end of the last turn.
+    is_unconfirmed: bool,
+    /// The incarnation that has run the unconfirmed commands.
+    incarnation: u64,
+}
+
+impl Default for Turn {
+    fn default() -> Self {
+        Self {
+            ticker: Ticker::default(),
+            began: None,
+            pause: Pause::Nothing,
+            ran: false,
+            is_unconfirmed: false,
+            incarnation: 0,
+        }
+    }
+}
+
+impl Turn {
+    /// Notes whether a reply is valid only if the lease lasts to the end of the turn.
+    #[inline]
+    pub(super) fn rely_on_lease(&mut self, relies: bool) {
+        self.ran |= relies;
+    }
+}
+
+impl Router {
+    /// Starts a turn: reads the time and the settings.
+    pub fn begin_turn(&mut self) {
+        self.turn.began = None;
+        self.start_turn(self.node.clock.coarse());
+    }
+
+    /// Continues the turn for another connection. A new one starts after [`Router::end_turn`], and when the coarse clock
+    /// has ticked.
+    pub fn continue_turn(&mut self) {
+        let coarse = self.node.clock.coarse();
+        if self.turn.began == Some(coarse) {
+            self.meter.stopwatch.restart(&*self.node.clock);
+        } else {
+            self.start_turn(coarse);
+            self.turn.began = Some(coarse);
+        }
+    }
+
+    fn start_turn(&mut self, coarse: u64) {
+        self.execution.start_turn();
+        if !self.turn.is_unconfirmed {
+            self.turn.incarnation = self.node.incarnation.load(Ordering::Acquire);
+        }
+        self.now = self.turn.ticker.now(&*self.node.clock, coarse);
+        self.fence.set_clocks(self.now.boot, coarse);
+        self.reload_settings();
+        self.restart_stopwatch();
+        self.reload_slot_rules();
+    }
+
+    /// Whether a reply has relied on the lease since [`Router::take_ran`].
+    pub fn has_run(&self) -> bool {
+        self.turn.ran
+    }
+
+    /// Like [`Router::has_run`], and resets it.
+    pub fn take_ran(&mut self) -> bool {
+        self.turn.is_unconfirmed |= self.turn.ran;
+        mem::take(&mut self.turn.ran)
+    }
+
+    /// Ends the turn, and returns whether its replies may leave. During a long turn the node may have lost its shards and
+    /// got a lease as a new incarnation, which does not have the writes.
+    pub fn end_turn(&mut self) -> bool {
+        self.turn.began = None;
+        let serves = self.node.lease.confirms(self.node.clock.boot());
+        let has_run = mem::take(&mut self.turn.is_unconfirmed);
+        if ringfort_cluster::host::mistake("skip_second_lease_check") {
+            return true;
+        }
+        serves && (!has_run || self.turn.incarnation == self.node.incarnation.load(Ordering::Acquire))
+    }
+
+    /// Reloads the settings, which a command may have changed.
+    pub fn reload_settings(&mut self) {
+        self.settings = self.node.config.load();
+        self.node.store.feed.want(self.settings.events.any() || self.node.pubsub.any_tracks());
+        self.node.store.feed.want_misses(self.settings.events.misses());
+        self.turn.pause = self.node.clients.pause(self.now.boot);
+    }
+
+    /// The commands that `CLIENT PAUSE` holds up in this turn.
+    #[inline]
+    pub fn pause(&self) -> Pause {
+        self.turn.pause
+    }
+}
