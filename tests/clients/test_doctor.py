@@ -1,6 +1,7 @@
 """`ringfort doctor`: what it finds in a cluster that runs, and what its exit code says."""
 
 import json
+import re
 import signal
 import subprocess
 
@@ -106,6 +107,41 @@ def test_zones_limits_and_weights_that_waste_memory_are_found():
         limits, weights = wasted("120mb")
         assert limits == f"unequal limits leave 50 % of the memory unused: {lone.name} can fill 40 of its 120 MB"
         assert weights.startswith(f"weights disagree with limits: {heavy.name} has "), weights
+
+
+def test_the_suggested_slot_rule_makes_scripts_and_transactions_local():
+    # The script's second key is undeclared, and the prefix of the transactions needs quoting in a shell.
+    script = "redis.call('RPUSH', KEYS[1], 1) return redis.call('INCR', ARGV[1])"
+    user = "it's$HOME\"é"
+    cluster = Cluster(arguments=["--shards", "32"])
+    with cluster, cluster.nodes[1].connect() as worker, cluster.nodes[2].connect() as shop:
+
+        def work(count):
+            """Returns how many transactions have crossed shards so far."""
+            jobs = [(f"bull:queue{job % 8}:", job) for job in range(count)]
+            scripts = [("EVAL", script, 1, f"{queue}wait", f"{queue}{job}") for queue, job in jobs]
+            assert worker.pipeline(scripts) == [1] * count
+            writes = [[("INCR", f"{user}:{number}:{name}") for name in ("cart", "orders")] for number in range(count)]
+            transactions = [command for pair in writes for command in (("MULTI",), *pair, ("EXEC",))]
+            assert shop.pipeline(transactions)[3::4] == [[1, 1]] * count
+            infos = (str(client("INFO", "everything")) for client in (worker, shop))
+            return sum(int(re.search(r"cross_shard_transactions:(\d+)", info)[1]) for info in infos)
+
+        def suggestions():
+            found = json.loads(doctor(cluster, "--json", "--node", cluster.nodes[0].name).stdout)
+            assert not any("slot-rule" in finding["what"] for finding in found["findings"])
+            return [(advice["what"], advice["mend"]) for advice in found["advice"]]
+
+        assert worker("CONFIG", "SET", "slot-rule", "{rq:}") == "OK"
+        crossed = work(400)
+        ((what, (command,)),) = suggestions()
+        assert what.startswith(f"{crossed} scripts and transactions ") and what.endswith("100 % of them local"), what
+
+        assert worker("FLUSHALL") == "OK"
+        assert subprocess.run(command, shell=True, capture_output=True, text=True).stdout == "OK\n", command
+        rule = worker("CONFIG", "GET", "slot-rule")[1].decode().split()
+        assert rule[0] == "{rq:}" and set(rule[1:]) == {"bull:{*}:", f"{user}:{{*}}:"}, rule
+        assert work(20) == crossed and not suggestions()
 
 
 def test_a_node_of_another_build_is_named(tmp_path):

@@ -428,6 +428,7 @@ pub(super) mod tests {
                 has_old_secret: false,
                 certificate: Some(90 * 86_400),
                 skews_ms: nodes.iter().map(|node| (node.id.clone(), -3)).collect(),
+                cross_shard: None,
             };
             Patient { node: node.clone(), report: Ok(report) }
         });

@@ -4,6 +4,7 @@ mod capacity;
 mod checks;
 mod degradation;
 mod memory;
+mod slot_rule;
 
 use std::process::ExitCode;
 
@@ -53,9 +54,16 @@ pub(super) fn run(args: &Args) -> ExitCode {
         }
     };
     let findings = find(&cluster);
-    match args.json {
-        true => println!("{}", serde_json::json!({ "nodes": cluster.nodes.len(), "findings": findings })),
-        false => print!("{}", text(&cluster, &findings)),
+    let advice = slot_rule::missing_patterns(&cluster);
+    if args.json {
+        let nodes = cluster.nodes.len();
+        println!(
+            "{}",
+            serde_json::json!({ "nodes": nodes, "findings": findings, "advice": advice.as_slice() })
+        );
+    } else {
+        print!("{}", text(&cluster, &findings));
+        advice.iter().for_each(|advice| print!("{}", paragraph("Advice:", advice)));
     }
     ExitCode::from(if findings.is_empty() { WELL } else { FINDINGS })
 }
@@ -89,9 +97,14 @@ fn text(cluster: &Cluster, findings: &[Finding]) -> String {
         many => format!("{many} findings"),
     };
     let mut text = format!("{looked}: {found}.\n");
-    for (number, Finding { what, why, mend }) in (1..).zip(findings) {
-        text.push_str(&format!("\n{number}. {}.\n   {why}.\n", escape::line(what)));
-        mend.iter().for_each(|command| text.push_str(&format!("   $ {}\n", escape::line(command))));
+    for (number, finding) in (1..).zip(findings) {
+        text.push_str(&paragraph(&format!("{number}."), finding));
     }
+    text
+}
+
+fn paragraph(label: &str, Finding { what, why, mend }: &Finding) -> String {
+    let mut text = format!("\n{label} {}.\n   {why}.\n", escape::line(what));
+    mend.iter().for_each(|command| text.push_str(&format!("   $ {}\n", escape::line(command))));
     text
 }
