@@ -107,6 +107,8 @@ pub(super) struct Executor<'a> {
     /// `None` while a worker has it.
     workspace: Option<Workspace>,
     keys: BTreeMap<KeyName, LockedKey>,
+    /// The keys that each script of a group has used so far. Empty if the attempt is no group.
+    keys_by_script: Vec<BTreeSet<KeyName>>,
     shards: BTreeMap<ShardId, ShardWork>,
     /// The keys whose last command was an append at their primary; `None` if no replies are predicted.
     appends: Option<BTreeMap<KeyName, Appends>>,
@@ -145,6 +147,7 @@ impl<'a> Executor<'a> {
             node,
             context,
             keys: BTreeMap::new(),
+            keys_by_script: Vec::new(),
             shards: BTreeMap::new(),
             overlay: Overlay::default(),
             observed: Observed::default(),
@@ -209,9 +212,19 @@ impl<'a> Executor<'a> {
         self.observed.has_scanned || self.keys.keys().any(|key| !declared.contains(&(key.db(), key.name())))
     }
 
-    /// Adds the committed attempt to the node's statistics.
+    /// Starts the next script of a group.
+    pub(super) fn begin_grouped_script(&mut self) {
+        self.keys_by_script.push(BTreeSet::new());
+    }
+
+    /// Adds the committed attempt to the node's statistics. Each script of a group counts by itself.
     pub(super) fn record_transaction(&self) {
-        self.node.record_transaction(self.keys.keys().map(KeyName::name));
+        if self.keys_by_script.is_empty() {
+            self.node.record_transaction(self.keys.keys().map(KeyName::name));
+        }
+        for keys in &self.keys_by_script {
+            self.node.record_transaction(keys.iter().map(KeyName::name));
+        }
     }
 
     /// The shard in which a key is locked.
@@ -253,6 +266,9 @@ impl<'a> Executor<'a> {
     async fn call_on_keys(&mut self, call: &Call<'_>, resp: Resp) -> Result<Vec<u8>, Abort> {
         let needs: Vec<(KeyName, Need<'_>)> =
             needs(call).into_iter().map(|((db, name), need)| (KeyName::new(db, name), need)).collect();
+        if let Some(keys) = self.keys_by_script.last_mut() {
+            keys.extend(needs.iter().map(|(key, _)| key.clone()));
+        }
         if let Some(appends) = &mut self.appends {
             if let [(key, _)] = &needs[..]
                 && let Some(reply) = appends.get_mut(key).and_then(|queue| queue.predict(call))

@@ -280,6 +280,9 @@ impl Transaction<'_> {
         }
         let mut replies = Vec::with_capacity(self.calls.len());
         for call in self.calls {
+            if self.scope == Scope::Group {
+                executor.begin_grouped_script();
+            }
             let reply = match call.command.run {
                 Run::Script(_) => {
                     script::run(self.steps, self.request, self.scope, executor, deferred, call).await?
