@@ -40,14 +40,17 @@ fn pipelined_scripts_commit_together_and_each_gets_its_own_reply() {
             vec![&read[..], &unknown],
             vec![&good[..]; 50],
         ];
+        let sent_before = counter(&mut client, "requests_forwarded").await;
         let mut replies = pipeline(&mut client, &commands.concat()).await;
         assert!(replies.remove(20).is_error("ERR bad job"));
         assert_eq!(replies.remove(50), "good", "a later command does not overtake a group");
         assert!(replies.remove(50).is_error("NOSCRIPT"));
         let expected = (1..=100).map(|id| Value::Array(vec![Value::Integer(id), Value::Integer(1_000 + id)]));
         assert_eq!(replies, Vec::from_iter(expected));
-        let commits = counter(&mut client, "cross_shard_transactions").await;
-        assert!(commits <= 12, "{commits}");
+        assert_eq!(counter(&mut client, "cross_shard_transactions").await, 100);
+        // A script that commits alone sends each of the two primaries a lock, a prepare and a commit.
+        let messages = counter(&mut client, "requests_forwarded").await - sent_before;
+        assert!(messages < 400, "{messages}");
         assert_eq!(client.call(&["WAIT", "1", "1000"]).await, 1);
         cluster.power_off(2);
         assert_eq!(client.call(&["LINDEX", &queue, "-1"]).await, "100");
