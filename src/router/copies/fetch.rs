@@ -28,7 +28,7 @@ use crate::{
         LogPositions, OwnedRequest, Router,
         routing::{Step, Steps, WaitEnd},
         scatter::{BAD_PEER_REPLY, body},
-        scripts::{KILLED, Recorder},
+        scripts::Recorder,
         transactions::{Completed, Failed, Outcome, OwnedCall, Plan, commit},
     },
     store::{Access, log},
@@ -163,8 +163,8 @@ async fn run_on(
         };
         given = is;
         let (replies, effects, wants) = done?;
-        if wants.is_killed {
-            return Err(KILLED.into());
+        if let Some(error) = wants.stopped {
+            return Err(error.into());
         }
         if wants.is_long {
             is_long = true;

@@ -55,8 +55,8 @@ pub(super) struct Wants {
     pub(in crate::router) answers: Vec<(Question, Step)>,
     /// The run takes too long for an event loop.
     pub(in crate::router) is_long: bool,
-    /// `SCRIPT KILL` has ended it.
-    pub(in crate::router) is_killed: bool,
+    /// Why it was stopped, as by `SCRIPT KILL`.
+    pub(in crate::router) stopped: Option<CommandError>,
     /// Messages to publish after the commit.
     pub(super) published: Vec<Message>,
     /// Hits and misses to count then.
@@ -237,9 +237,9 @@ impl Host for OnCopies<'_, '_> {
         self.checks += u32::from(misses);
         match self.on.running {
             None => self.on.wants.is_long |= !misses && BootTime(self.router.node.clock.boot()) > self.until,
-            Some(running) => self.on.wants.is_killed |= running.must_stop(&self.router.node),
+            Some(running) => self.on.wants.stopped = running.check(&self.router.node).err(),
         }
-        let ends = self.on.wants.is_long || self.on.wants.is_killed;
+        let ends = self.on.wants.is_long || self.on.wants.stopped.is_some();
         if ends || self.checks > CHECKS { Err(Interrupted) } else { Ok(()) }
     }
 

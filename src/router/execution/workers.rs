@@ -14,9 +14,10 @@ use std::{
 use crossbeam_channel::{Receiver, Sender};
 
 use crate::{
+    commands::CommandError,
     env::blocking,
     node::Node,
-    router::{PendingId, Router, Shared},
+    router::{PendingId, Router, Shared, scripts::KILLED},
     runtime::lock::lock,
 };
 
@@ -76,9 +77,17 @@ impl Run {
         self.is_final.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the script has to stop: it was killed, or the node has a new incarnation.
-    pub(in crate::router) fn must_stop(&self, node: &Node) -> bool {
-        self.is_killed.load(Ordering::Relaxed) || self.incarnation != node.member().incarnation.0
+    /// Fails if the script has to stop: it was killed, or the node has a new incarnation.
+    pub(in crate::router) fn check(&self, node: &Node) -> Result<(), CommandError> {
+        if self.is_killed.load(Ordering::Relaxed) {
+            return Err(KILLED);
+        }
+        if self.incarnation != node.member().incarnation.0 {
+            return Err(CommandError::other(
+                "TRYAGAIN This node was declared dead while it ran the script; nothing was applied",
+            ));
+        }
+        Ok(())
     }
 }
 

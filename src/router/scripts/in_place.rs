@@ -198,11 +198,7 @@ impl Host for InPlace<'_, '_> {
     fn check(&mut self) -> Result<(), Interrupted> {
         let Some(attempt) = self.router.execution.attempt() else { return Ok(()) };
         if let Some(running) = attempt.worker_run() {
-            return if running.must_stop(self.node) {
-                self.abort(AbortReason::Refused(KILLED))
-            } else {
-                Ok(())
-            };
+            return running.check(self.node).or_else(|error| self.abort(AbortReason::Refused(error)));
         }
         if BootTime(self.node.clock.boot()) > self.deadline { self.abort(AbortReason::Long) } else { Ok(()) }
     }

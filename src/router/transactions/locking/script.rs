@@ -167,10 +167,7 @@ impl Timer {
         }
         steps.turn().await;
         self.slice_began = BootTime(self.node.clock.boot());
-        match &self.run {
-            Some(run) if run.must_stop(&self.node) => Err(KILLED),
-            _ => Ok(()),
-        }
+        self.run.as_ref().map_or(Ok(()), |run| run.check(&self.node))
     }
 }
 
