@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     capacity::{Capacity, DefaultLimit, MemoryLimit},
     codec,
+    durability::{DurabilityEdit, LossConsent},
     events::{Events, Kind},
     generation::{Generation, Recoveries},
     ids::{ClusterId, Epoch, Member, NodeId, Offset, SLOTS, ShardId, Version},
@@ -56,7 +57,7 @@ pub enum Change {
     Remove(NodeId),
     /// Steps of several shards, each decided by itself.
     Shards(Vec<ShardChange>),
-    /// New settings; the number of shards and the hash seed stay.
+    /// New settings; the number of shards, the hash seed and the durability stay.
     Configure(Settings),
     /// These directives of the server have these values on all nodes from now on.
     SetDirectives(Directives),
@@ -105,6 +106,10 @@ pub enum Change {
         /// The generation that it starts.
         generation: Generation,
     },
+    /// Changes the replication mode, the number of replicas that a write needs, or both.
+    SetDurability(DurabilityEdit),
+    /// An operator accepts that the shards which wait for it lose acknowledged writes.
+    AcceptLoss,
 }
 
 impl Change {
@@ -117,6 +122,10 @@ impl Change {
             Self::Note { .. } | Self::EditDirectives(_) => 3,
             Self::Raise(format) => *format,
             Self::Recover { .. } => codec::CAPACITY,
+            Self::SetDurability(_) | Self::AcceptLoss => codec::DURABILITY,
+            Self::Shards(steps) if steps.iter().any(|change| change.step == Step::AwaitConsent) => {
+                codec::DURABILITY
+            }
             Self::Shards(steps)
                 if steps.iter().any(|change| matches!(change.step, Step::PromoteCopy { .. })) =>
             {
@@ -234,6 +243,9 @@ pub enum Step {
         /// The members of the in-sync set that sealed too, and stay in it.
         in_sync: Vec<Member>,
     },
+    /// In `sync` mode: no copy with all acknowledged writes was found. The shard waits for one, or for
+    /// [`Change::AcceptLoss`].
+    AwaitConsent,
 }
 
 /// Why a request was not applied. Nothing has changed.
@@ -271,6 +283,9 @@ pub enum Refused {
          ringfort cluster drain --undo"
     )]
     NoHeir,
+    /// No shard waits for the consent to a loss.
+    #[error("no shard waits for a loss to be accepted")]
+    NoLoss,
 }
 
 /// What came of a request.
@@ -329,6 +344,13 @@ impl Topology {
                     return Err(Refused::IncarnationOver);
                 }
                 self.nodes.get_mut(&member.node).ok_or(Refused::Unknown)?.leaving = true;
+                if self.uses_durability() {
+                    // The node may save its last snapshot before it learns of a switch, which would leave that epoch
+                    // without a final snapshot.
+                    for shard in self.shards.iter_mut().filter(|shard| shard.successor == Some(member.node)) {
+                        (shard.successor, shard.changed) = (None, version);
+                    }
+                }
             }
             Change::End { member, by: _ } => {
                 if !self.is_alive(*member) {
@@ -358,7 +380,7 @@ impl Topology {
                 if fixed(settings) != fixed(&self.settings) || settings.lease_ms == 0 {
                     return Err(Refused::BadSettings);
                 }
-                self.settings = settings.clone();
+                self.settings = Settings { durability: self.settings.durability, ..settings.clone() };
             }
             Change::SetDirectives(directives) => self.directives.0.extend(directives.0.clone()),
             Change::EditDirectives(edits) => {
@@ -398,6 +420,8 @@ impl Topology {
                 }
             }
             Change::Recover { survivor, generation } => self.recover(survivor, *generation, version),
+            Change::SetDurability(edit) => self.settings.durability.edit(*edit),
+            Change::AcceptLoss => self.accept_loss(version)?,
             // Whoever applies changes in the order of the log adds events, for this and for the others, and goes by the
             // format of each.
             Change::Note { .. } | Change::Raise(_) => {}
@@ -433,7 +457,11 @@ impl Topology {
         }
         // Nobody else knows whether a key is in its way.
         self.slot_rule.next.take_if(|next| next.by == member);
+        let records_eligible = self.uses_durability();
         for shard in &mut self.shards {
+            if records_eligible && shard.primary == Some(member) {
+                shard.record_eligible();
+            }
             if shard.primary == Some(member) || shard.is_in_sync(member) {
                 shard.lose(member);
                 shard.changed = version;
@@ -496,6 +524,7 @@ impl Topology {
                 let old = shard.primary.ok_or(Refused::Unfit)?;
                 fit(old != *to && shard.is_in_sync(*to) && self.is_alive(*to))?;
                 fit(*at >= shard.began_at())?;
+                fit(!self.uses_durability() || !self.nodes[&to.node].leaving)?;
                 shard.replicas.push(old.node);
                 shard.begin_epoch(*to, *at);
             }
@@ -528,6 +557,13 @@ impl Topology {
             Step::Resign(member) => {
                 fit(shard.primary == Some(*member))?;
                 shard.lose(*member);
+                if self.uses_durability() {
+                    shard.record_eligible();
+                }
+            }
+            Step::AwaitConsent => {
+                fit(shard.primary.is_none() && shard.loss_consent == LossConsent::NotNeeded)?;
+                shard.loss_consent = LossConsent::Awaited;
             }
         }
         Ok(())
@@ -535,6 +571,11 @@ impl Topology {
 }
 
 impl Shard {
+    /// Records the nodes of the in-sync set as [`Shard::eligible`].
+    fn record_eligible(&mut self) {
+        self.eligible = self.in_sync.iter().map(|member| member.node).collect();
+    }
+
     /// Takes the shard from an incarnation. Its node stays among the holders of copies.
     fn lose(&mut self, member: Member) {
         if self.primary == Some(member) {
@@ -556,6 +597,8 @@ impl Shard {
             self.in_sync.push(primary);
         }
         self.successor = None;
+        self.eligible.clear();
+        self.loss_consent = LossConsent::NotNeeded;
     }
 }
 
@@ -569,6 +612,8 @@ fn founded(cluster: ClusterId, settings: Settings, first: NodeInfo, version: Ver
         in_sync: vec![primary],
         successor: None,
         changed: version,
+        eligible: Vec::new(),
+        loss_consent: LossConsent::NotNeeded,
     };
     let node = Node { info: first, state: NodeState::Alive, draining: false, leaving: false, capacity: None };
     Topology {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     change::{Change, DirectiveEdit, ShardChange, Step, Verdict},
+    durability::Durability,
     ids::{Member, NodeId},
     topology::{Directives, NodeInfo, NodeState, Topology},
 };
@@ -237,6 +238,14 @@ pub(crate) fn events_of(
         Change::Remove(node) => about(Kind::Removed, *node, "was removed from the cluster"),
         Change::Shards(steps) => {
             let mut events = failovers(before, after, steps, wall_ms);
+            let waiting = after.awaiting_consent();
+            if waiting > before.awaiting_consent() {
+                let text = format!(
+                    "{waiting} shards are not served, since no copy with all acknowledged writes is left: bring their \
+                     nodes back, or accept the loss by `ringfort cluster accept-loss`"
+                );
+                events.push(event(Kind::Degraded, None, text));
+            }
             events.extend(
                 drained(before, after).flat_map(|node| {
                     about(Kind::Drained, node, "holds nothing any more, and can be removed")
@@ -276,6 +285,17 @@ pub(crate) fn events_of(
             let (new, old) = (settings.replicas, before.settings.replicas);
             vec![event(Kind::Settings, None, format!("replicas is now {new} (was {old})"))]
         }
+        Change::SetDurability(_) if after.settings.durability != before.settings.durability => {
+            let Durability { mode, min_replicas } = after.settings.durability;
+            let text =
+                format!("replication-mode is now {}, and min-replicas-to-write {min_replicas}", mode.name());
+            vec![event(Kind::Settings, None, text)]
+        }
+        Change::AcceptLoss => {
+            let shards = before.awaiting_consent();
+            let text = format!("an operator has accepted that {shards} shards lose acknowledged writes");
+            vec![event(Kind::DataLost, None, text)]
+        }
         Change::Announce { default_limit: Some(limit), .. } => {
             let text = format!("maxmemory is now {limit} on every node that has no limit of its own");
             vec![event(Kind::Settings, None, text)]
@@ -284,6 +304,7 @@ pub(crate) fn events_of(
         | Change::Announce { .. }
         | Change::Drain { .. }
         | Change::Configure(_)
+        | Change::SetDurability(_)
         | Change::ProposeRule { .. }
         | Change::SettleRule { .. } => Vec::new(),
     }
@@ -346,7 +367,8 @@ fn failovers(before: &Topology, after: &Topology, steps: &[ShardChange], wall_ms
             // Whoever loses a shard becomes the last of those that are to hold copies, and is not in sync.
             let last =
                 old.replicas.last().filter(|node| old.in_sync.iter().all(|member| member.node != **node));
-            *moves.entry((last.copied(), !in_sync.is_empty())).or_default().entry(to.node).or_default() += 1;
+            let is_whole = !in_sync.is_empty() || before.is_sync() && old.eligible.contains(&to.node);
+            *moves.entry((last.copied(), is_whole)).or_default().entry(to.node).or_default() += 1;
         }
     }
     let tell = |((from, is_whole), to): ((Option<NodeId>, bool), BTreeMap<NodeId, usize>)| {

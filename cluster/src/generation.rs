@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::{
     disk::Mirrored,
+    durability::LossConsent,
     fatal::Fatal,
     ids::{NodeId, Version},
     topology::{Address, NodeState, Topology},
@@ -65,6 +66,11 @@ impl Topology {
             if !self.is_fenced(&node.info.id) {
                 self.recoveries.fenced.push((node.info.id, node.info.address));
             }
+        }
+        // The operator has seen what is lost.
+        let is_sync = self.is_sync();
+        for shard in self.shards.iter_mut().filter(|shard| is_sync && shard.primary.is_none()) {
+            (shard.loss_consent, shard.changed) = (LossConsent::Given, version);
         }
         let excess = self.recoveries.fenced.len().saturating_sub(FENCED_LIMIT);
         self.recoveries.fenced.drain(..excess);

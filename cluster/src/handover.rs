@@ -47,6 +47,22 @@ pub fn has_successor(topology: &Topology, shard: &Shard) -> bool {
     shard.in_sync.iter().any(is_candidate)
 }
 
+/// Whether a shard would refuse writes once the stopping nodes have exited, although enough nodes stay to prevent that.
+pub fn needs_replacement(topology: &Topology, shard: &Shard) -> bool {
+    let staying = shard.in_sync.iter().filter(|member| stays(topology, &member.node)).count();
+    replaces_stopping_nodes(topology) && staying <= usize::from(topology.min_replicas())
+}
+
+/// Whether the copies of stopping nodes are rebuilt elsewhere before these exit, so that no write is refused.
+pub fn replaces_stopping_nodes(topology: &Topology) -> bool {
+    let holders = topology.nodes.iter().filter(|(_, node)| node.accepts_shards());
+    let (staying, absent): (Vec<_>, Vec<_>) = holders.partition(|(id, _)| stays(topology, id));
+    let min = topology.min_replicas();
+    topology.may_refuse_writes_without(absent.len())
+        && staying.len() > usize::from(min)
+        && topology.settings.replicas >= min
+}
+
 /// Plans a copy on a node that stays for each shard of `primary` that has no successor.
 ///
 /// Copies to `stalled` nodes do not advance: their shards get another target if there is one.

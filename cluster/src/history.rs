@@ -45,6 +45,8 @@ mod tests {
             in_sync: Vec::new(),
             successor: None,
             changed: Version(1),
+            eligible: Vec::new(),
+            loss_consent: Default::default(),
         }
     }
 

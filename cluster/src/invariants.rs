@@ -2,7 +2,10 @@
 //!
 //! [`Topology::apply`] must preserve them whatever it is asked for, so a violation is a bug in that function.
 
-use crate::topology::{EPOCHS_REMEMBERED, Shard, Topology};
+use crate::{
+    durability::LossConsent,
+    topology::{EPOCHS_REMEMBERED, Shard, Topology},
+};
 
 /// Panics if a change has broken an invariant. Release builds check only those that safety rests on directly.
 pub(crate) fn check(before: &Topology, after: &Topology) {
@@ -37,7 +40,8 @@ fn has_live_primary(topology: &Topology, shard: &Shard) -> bool {
 
 /// The first rule that a shard breaks.
 fn violation(topology: &Topology, shard: &Shard) -> Option<&'static str> {
-    let Shard { epoch, began, primary, replicas, in_sync, successor, changed } = shard;
+    let Shard { epoch, began, primary, replicas, in_sync, successor, changed, eligible, loss_consent } =
+        shard;
     let rules = [
         (began.last().is_some_and(|last| last.0 == *epoch), "the history must end with the current epoch"),
         (began.len() <= EPOCHS_REMEMBERED, "the history must be bounded"),
@@ -52,6 +56,10 @@ fn violation(topology: &Topology, shard: &Shard) -> Option<&'static str> {
         (in_sync.iter().all(|member| shard.is_held_by(&member.node)), "in-sync members must be holders"),
         (in_sync.iter().all(|member| topology.is_alive(*member)), "in-sync members must be alive"),
         (successor.is_none_or(|node| replicas.contains(&node)), "the successor must be a replica"),
+        (
+            primary.is_none() || eligible.is_empty() && *loss_consent == LossConsent::NotNeeded,
+            "the state of a failover must end with it",
+        ),
         (*changed <= topology.version, "the last change must not lie in the future"),
     ];
     rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     capacity::{Capacity, DefaultLimit},
     codec::{self, Since},
+    durability::{Durability, LossConsent},
     events::Events,
     generation::Recoveries,
     ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version},
@@ -101,6 +102,9 @@ pub struct Settings {
     /// The secret seed of the hash by which keys are ordered: the same on all nodes, so that a cursor of SCAN means
     /// the same everywhere.
     pub hash_seed: u64,
+    /// What an acknowledged write survives. Only [`Change::SetDurability`](crate::Change::SetDurability) changes it.
+    #[serde(with = "Since::<{ codec::DURABILITY }>")]
+    pub durability: Durability,
 }
 
 impl Default for Settings {
@@ -112,6 +116,7 @@ impl Default for Settings {
             orphan_timeout_ms: 5_000,
             repair_after_ms: 10_000,
             hash_seed: 0,
+            durability: Durability::default(),
         }
     }
 }
@@ -248,6 +253,13 @@ pub struct Shard {
     pub successor: Option<NodeId>,
     /// The version of the topology that last changed this shard: what a request about it must rest on.
     pub changed: Version,
+    /// While it has no primary: the nodes that were in sync when the last one was lost. No write was acknowledged since, so
+    /// a complete copy on one of them has all that `sync` mode has acknowledged, even under a later incarnation.
+    #[serde(with = "Since::<{ codec::DURABILITY }>")]
+    pub eligible: Vec<NodeId>,
+    /// While it has no primary: whether it may lose acknowledged writes.
+    #[serde(with = "Since::<{ codec::DURABILITY }>")]
+    pub loss_consent: LossConsent,
 }
 
 impl Topology {
@@ -261,9 +273,14 @@ impl Topology {
         self.format >= codec::CAPACITY
     }
 
+    /// Whether the cluster uses format 5, so that every node knows `sync` mode.
+    pub fn uses_durability(&self) -> bool {
+        self.format >= codec::DURABILITY
+    }
+
     /// Whether nodes of any earlier release may be in the cluster.
     pub fn is_upgrading(&self) -> bool {
-        self.format < codec::FORMAT
+        !self.uses_capacity()
     }
 
     /// A node's `maxmemory` in bytes; 0 means no limit. `None` if the node has not announced its capacity.

@@ -28,6 +28,26 @@ groups:
             Requests for their keys wait and then fail. ringfort cluster status names the node that they wait for: start
             it again.
           runbook: docs/alerts.md#ringfortshardswithoutprimary
+      - alert: RingfortShardsAwaitConsent
+        expr: max by (job) (ringfort_topology_shards_awaiting_consent) > 0
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} have no in-sync copy and are not served"
+          description: >-
+            Bring back a node that is only paused or cut off. If the copies are gone, run ringfort cluster accept-loss.
+          runbook: docs/alerts.md#ringfortshardsawaitconsent
+      - alert: RingfortShardsRefuseWrites
+        expr: max by (job) (ringfort_topology_shards_refusing_writes) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} refuse writes for lack of replicas"
+          description: >-
+            They have fewer in-sync replicas than min-replicas-to-write. Start the missing node, or add one.
+          runbook: docs/alerts.md#ringfortshardsrefusewrites
       - alert: RingfortNodeUnreachable
         expr: up{job=~"ringfort.*"} == 0
         for: 1m

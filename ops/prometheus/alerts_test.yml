@@ -53,6 +53,8 @@ tests:
       - { series: 'ringfort_council_has_majority{job="ringfort",instance="a"}', values: "0x100" }
       - { series: 'ringfort_topology_nodes{job="ringfort",instance="a",state="dead"}', values: "1x100" }
       - { series: 'ringfort_topology_shards_without_primary{job="ringfort",instance="a"}', values: "3x100" }
+      - { series: 'ringfort_topology_shards_awaiting_consent{job="ringfort",instance="a"}', values: "3x100" }
+      - { series: 'ringfort_topology_shards_refusing_writes{job="ringfort",instance="a"}', values: "3x100" }
       - { series: 'ringfort_topology_shards_short_of_copies{job="ringfort",instance="a"}', values: "86x100" }
       - { series: 'ringfort_node_degradations{job="ringfort",instance="a",cause="tcp-relayed"}', values: "1x100" }
       - { series: 'ringfort_topology_memory_lacking_bytes{job="ringfort",instance="a"}', values: "1e9x100" }
@@ -90,6 +92,8 @@ tests:
           - { labels: '{alertname="RingfortNodeGone"}', value: 1 }
           - { labels: '{alertname="RingfortNodeUnreachable"}', value: 1 }
           - { labels: '{alertname="RingfortReplicaLags"}', value: 1 }
+          - { labels: '{alertname="RingfortShardsAwaitConsent"}', value: 1 }
+          - { labels: '{alertname="RingfortShardsRefuseWrites"}', value: 1 }
           - { labels: '{alertname="RingfortShardsShortOfCopies"}', value: 1 }
           - { labels: '{alertname="RingfortShardsWithoutPrimary"}', value: 1 }
           - { labels: '{alertname="RingfortSnapshotFailed"}', value: 1 }

@@ -33,7 +33,7 @@ pub use self::{
     patterns::Uses,
     selector::{Denied, Needs, Selector},
     stored::{PREFIX, Stored, set_passwords},
-    user::{Defaults, User, UserId},
+    user::{Defaults, SYNC_RULE, User, UserId},
     users::{DEFAULT, Sources, Users},
 };
 

@@ -33,6 +33,10 @@ pub struct Defaults<'a> {
     pub all_channels: bool,
 }
 
+/// The rule by which the writes of a user wait for replicas, and the rule that takes it back.
+pub const SYNC_RULE: &str = "sync-writes";
+const ASYNC_RULE: &str = "nosync-writes";
+
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -44,6 +48,8 @@ pub struct User {
     pub is_on: bool,
     /// Any password is right.
     pub needs_no_password: bool,
+    /// Its writes are answered once all in-sync replicas have them, in either replication mode.
+    pub syncs_writes: bool,
     passwords: Vec<Digest>,
     /// Its password is the setting `requirepass`. Only `default` can be like that.
     pub follows_setting: bool,
@@ -61,6 +67,7 @@ impl User {
             id,
             is_on: false,
             needs_no_password: false,
+            syncs_writes: false,
             passwords: Vec::new(),
             follows_setting: false,
             selectors: vec![Selector::new(defaults.catalog, defaults.all_channels)],
@@ -97,6 +104,8 @@ impl User {
         } else if is("nopass") || is("resetpass") {
             (self.needs_no_password, self.passwords) = (is("nopass"), Vec::new());
             self.follows_setting = false;
+        } else if is(SYNC_RULE) || is(ASYNC_RULE) {
+            self.syncs_writes = is(SYNC_RULE);
         } else if is("clearselectors") {
             self.selectors.truncate(1);
         } else if is("reset") {
@@ -214,8 +223,12 @@ impl User {
         [b"user ", &*self.name, b" ", &self.rules()].concat()
     }
 
-    /// Appends the rules of all selectors.
+    /// Appends the rules that follow the passwords: [`SYNC_RULE`], and those of all selectors.
     pub(super) fn print_selectors(&self, text: &mut Vec<u8>) {
+        if self.syncs_writes {
+            text.extend_from_slice(SYNC_RULE.as_bytes());
+            text.push(b' ');
+        }
         self.selectors[0].print(text);
         for selector in &self.selectors[1..] {
             text.extend_from_slice(b" (");

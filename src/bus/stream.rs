@@ -6,8 +6,14 @@
 //! its control thread answers, whatever its loops do.
 
 use std::{
-    cell::{Cell, RefCell},
     io::{self, IoSlice},
+    sync::{
+        Mutex,
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
     time::Duration,
 };
 
@@ -16,6 +22,7 @@ use ringfort_cluster::Address;
 use super::{Bus, Purpose, Suspicion, endpoint};
 use crate::{
     env::net::{self, TcpStream},
+    runtime::lock::lock,
     tls::{Channel, Connection},
 };
 
@@ -34,19 +41,19 @@ const IDLE: Duration = Duration::from_millis(2);
 /// How long such a connection is kept if it is never idle.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 
-/// The connection.
+/// The connection. One task reads and watches it, and any thread may write.
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
     /// What encrypts it, if it is encrypted.
-    channel: Option<RefCell<Channel>>,
+    channel: Option<Mutex<Channel>>,
     /// How often something was read.
-    heard: Cell<u64>,
+    heard: AtomicU64,
     /// Something was sent, and nothing shows yet that it has arrived.
-    is_open: Cell<bool>,
+    is_open: AtomicBool,
     opened: tokio::time::Instant,
     /// Whether [`Stream::report_stalls`] waits for the next write, and what wakes it.
-    awaits_write: Cell<bool>,
+    awaits_write: AtomicBool,
     written: tokio::sync::Notify,
 }
 
@@ -56,17 +63,17 @@ impl Stream {
         let (socket, channel) = connection.into_parts();
         let (heard, is_open, awaits_write, written) = Default::default();
         let opened = tokio::time::Instant::now();
-        Self { socket, channel: channel.map(RefCell::new), heard, is_open, opened, awaits_write, written }
+        Self { socket, channel: channel.map(Mutex::new), heard, is_open, opened, awaits_write, written }
     }
 
     /// How often something was read.
     pub fn reads(&self) -> u64 {
-        self.heard.get()
+        self.heard.load(Relaxed)
     }
 
     /// Waits until there may be something to read.
     pub async fn readable(&self) -> io::Result<()> {
-        if self.channel.as_ref().is_some_and(|channel| channel.borrow().has_opened()) {
+        if self.channel.as_ref().is_some_and(|channel| lock(channel).has_opened()) {
             return Ok(());
         }
         self.socket.readable().await
@@ -80,11 +87,11 @@ impl Stream {
     /// Reads what is there.
     pub fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = match &self.channel {
-            None => self.socket.try_read(buffer)?,
-            Some(channel) => self.read_channel(&mut channel.borrow_mut(), buffer)?,
+            None => net::receive(&self.socket, buffer)?,
+            Some(channel) => self.read_channel(&mut lock(channel), buffer)?,
         };
-        self.heard.set(self.heard.get() + 1);
-        self.is_open.set(false);
+        self.heard.fetch_add(1, Relaxed);
+        self.is_open.store(false, SeqCst);
         Ok(len)
     }
 
@@ -105,13 +112,11 @@ impl Stream {
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let sent = match &self.channel {
             None => self.socket.try_write(bytes),
-            Some(channel) => {
-                channel.borrow_mut().send(&[IoSlice::new(bytes)], |tls| self.socket.try_write(tls))
-            }
+            Some(channel) => lock(channel).send(&[IoSlice::new(bytes)], |tls| self.socket.try_write(tls)),
         };
         let len = sent?;
-        self.is_open.set(true);
-        if self.awaits_write.take() {
+        self.is_open.store(true, SeqCst);
+        if self.awaits_write.load(SeqCst) && self.awaits_write.swap(false, SeqCst) {
             self.written.notify_one();
         }
         Ok(len)
@@ -133,9 +138,9 @@ impl Stream {
         bus.routes.healed(|| address().as_ref().map(endpoint), self.opened).await;
         let limit = tokio::time::Instant::now() + DRAIN_LIMIT;
         while tokio::time::Instant::now() < limit {
-            let heard = self.heard.get();
+            let heard = self.reads();
             tokio::time::sleep(IDLE).await;
-            if !self.is_open.get() && heard == self.heard.get() {
+            if !self.is_open.load(SeqCst) && heard == self.reads() {
                 return;
             }
         }
@@ -148,13 +153,17 @@ impl Stream {
         address: impl Fn() -> Option<Address>,
     ) -> std::convert::Infallible {
         loop {
-            if !self.is_open.get() {
-                self.awaits_write.set(true);
+            // This comes first, so that a write on another thread is not missed.
+            self.awaits_write.store(true, SeqCst);
+            while !self.is_open.load(SeqCst) {
                 self.written.notified().await;
+                self.awaits_write.store(true, SeqCst);
             }
-            let heard = self.heard.get();
+            self.awaits_write.store(false, SeqCst);
+            let heard = self.reads();
             tokio::time::sleep(STALL).await;
-            if let Some(address) = (self.is_open.get() && heard == self.heard.get()).then(&address).flatten()
+            if let Some(address) =
+                (self.is_open.load(SeqCst) && heard == self.reads()).then(&address).flatten()
             {
                 bus.routes.suspect(endpoint(&address), Suspicion::Waiting);
             }
@@ -166,13 +175,13 @@ impl Stream {
         let mut heard = None;
         loop {
             tokio::time::sleep(LOOK).await;
-            let is_silent = self.is_open.get() && heard == Some(self.heard.get());
-            heard = Some(self.heard.get());
+            let is_silent = self.is_open.load(SeqCst) && heard == Some(self.reads());
+            heard = Some(self.reads());
             let Some(address) = is_silent.then(&address).flatten() else { continue };
             let (host, port) = (&address.host, address.bus_port);
             let answer =
                 tokio::time::timeout(ANSWER_LIMIT, bus.connect_to(host, port, Purpose::Council)).await;
-            if heard != Some(self.heard.get()) {
+            if heard != Some(self.reads()) {
                 continue;
             }
             if !matches!(answer, Ok(Ok((node, _))) if !bus.resolver.is_misdirected(host, port, node)) {
@@ -182,14 +191,14 @@ impl Stream {
                 );
                 return;
             }
-            self.is_open.set(net::has_unsent(&self.socket));
+            self.is_open.store(net::has_unsent(&self.socket), SeqCst);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::rc::Rc;
+    use std::{cell::Cell, rc::Rc};
 
     use super::*;
     use crate::env::net::TcpListener;
@@ -262,7 +271,7 @@ mod tests {
             stream.try_write(b"a request").unwrap();
             tokio::select! {
                 () = stream.lost(&bus, || Some(address.clone())) => panic!("it is alive"),
-                () = until(|| greeted.get() == 2 && !stream.is_open.get()) => {}
+                () = until(|| greeted.get() == 2 && !stream.is_open.load(SeqCst)) => {}
             }
         });
     }

@@ -73,6 +73,8 @@ enum Action {
         #[arg(long)]
         dry_run: bool,
     },
+    /// In sync mode: serves the shards that have lost all their in-sync copies again, from older data or empty
+    AcceptLoss,
 }
 
 pub(super) fn run(args: &Args) -> Result<(), String> {
@@ -105,6 +107,18 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
             client.call(&["RINGFORT", "REBALANCE"])?;
             wait(&mut client, args.json, "moving", |status| Ok(status.moves_left))?;
             done(&mut client, login, args.json, "Every shard is where it belongs.")
+        }
+        Action::AcceptLoss => {
+            client.call(&["RINGFORT", "ACCEPT-LOSS"])?;
+            wait(&mut client, args.json, "restoring", |status| {
+                Ok(status.shards_without_primary.saturating_sub(status.shards_awaiting_consent))
+            })?;
+            done(
+                &mut client,
+                login,
+                args.json,
+                "The shards are served again. `ringfort cluster events` shows from which data.",
+            )
         }
         Action::Recover { dry_run: true } => {
             let loss = loss::ask(&mut client)?.ok_or(loss::UNKNOWN)?;
@@ -233,6 +247,18 @@ fn table(status: &Status, figures: &[usage::Figures]) -> String {
         status.shards_short_of_copies,
         status.moves_left,
     );
+    if status.shards_awaiting_consent > 0 {
+        text.push_str(&format!(
+            "{} shards have no in-sync copy: bring their nodes back, or run `ringfort cluster accept-loss`\n\n",
+            status.shards_awaiting_consent
+        ));
+    }
+    if status.shards_refusing_writes > 0 {
+        let shards = status.shards_refusing_writes;
+        text.push_str(&format!(
+            "{shards} shards refuse writes: they have fewer replicas than min-replicas-to-write\n\n"
+        ));
+    }
     text.push_str(&format!(
         "{:<10}{:<24}{:<10}{:>5}  {:<8}{:>8}{:>9}{:>9}{:>10}\n",
         "node", "address", "state", "life", "council", "primary", "replica", "in sync", "lag"
@@ -318,6 +344,9 @@ mod tests {
             leader: Some(node.id.clone()),
             shards: 16_384,
             shards_without_primary: 0,
+            replication_mode: "async".into(),
+            shards_awaiting_consent: 0,
+            shards_refusing_writes: 0,
             shards_short_of_copies: 0,
             moves_left: 0,
             mixed: true,

@@ -126,6 +126,8 @@ options! {
     [FOUNDING] "shards" shards "RINGFORT_SHARDS";
     /// Copies of each shard beside its primary [default: 1]
     [FOUNDING] "replicas" replicas "RINGFORT_REPLICAS";
+    /// When a write is acknowledged: async at once, sync when all in-sync replicas have it [default: async]
+    [FOUNDING] "replication-mode" replication_mode "RINGFORT_REPLICATION_MODE";
     /// How long a node may be silent before others take its shards over, in milliseconds [default: 200]
     [FOUNDING] "lease-ms" lease_ms "RINGFORT_LEASE_MS";
 
@@ -361,6 +363,7 @@ fn options(settings: Settings, config_file: Option<PathBuf>) -> Result<Options, 
         cluster: ringfort_cluster::Settings {
             shards: settings.shards,
             replicas: settings.replicas,
+            durability: settings.durability,
             lease_ms: settings.lease_ms,
             ..Default::default()
         },

@@ -121,6 +121,8 @@ pub struct Client {
     pub replies: Replies,
     /// Its reads leave no mark on keys: CLIENT NO-TOUCH.
     pub no_touch: bool,
+    /// It has asked for CLIENT SYNC-WRITES.
+    pub asks_for_sync: bool,
     /// On the cluster door, it reads from replicas: READONLY.
     pub readonly: bool,
     /// The connection closes once its output is sent.
@@ -150,6 +152,7 @@ impl Client {
             caching: None,
             replies: Replies::On,
             no_touch: false,
+            asks_for_sync: false,
             readonly: false,
             closing: false,
         }
@@ -172,6 +175,12 @@ impl Client {
         self.shared.user.store(user.id.0, Ordering::Release);
         self.is_limited = !user.is_unlimited;
         self.user = user;
+    }
+
+    /// Whether its writes are answered only once all in-sync replicas have them, and at least one has.
+    #[inline]
+    pub fn syncs_writes(&self) -> bool {
+        self.asks_for_sync || self.user.syncs_writes
     }
 
     /// Selects a database.

@@ -133,10 +133,13 @@ fn get_user(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> 
     let (root, others) = user.selectors().split_first().ok_or(CommandError::Syntax)?;
     cx.out.map(7);
     cx.out.bulk(b"flags");
-    cx.out.set(1 + usize::from(user.needs_no_password));
+    cx.out.set(1 + usize::from(user.needs_no_password) + usize::from(user.syncs_writes));
     cx.out.bulk(if user.is_on { b"on" } else { b"off" });
     if user.needs_no_password {
         cx.out.bulk(b"nopass");
+    }
+    if user.syncs_writes {
+        cx.out.bulk(crate::acl::SYNC_RULE.as_bytes());
     }
     cx.out.bulk(b"passwords");
     cx.out.array(user.passwords().len());

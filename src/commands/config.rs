@@ -74,7 +74,7 @@ fn set(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
             "ERR slot-rule holds for the whole cluster: set it by the port for any client",
         ));
     }
-    let may_share = cx.client.door == PortKind::Client || plan.replicas.is_some();
+    let may_share = cx.client.door == PortKind::Client || plan.is_about_replication();
     let plan = if may_share { plan } else { Plan::for_node(&pairs) };
     if !plan.is_for_node() || plan.reads_files() {
         cx.later = Some(Later::Configure(plan));

@@ -307,6 +307,7 @@ fn reset(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
     client.speak(Resp::V2);
     client.replies = Replies::On;
     client.no_touch = false;
+    client.asks_for_sync = false;
     client.readonly = false;
     if std::mem::take(&mut client.monitors) {
         cx.node.clients.unwatch(&client.shared);

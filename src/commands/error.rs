@@ -36,6 +36,9 @@ pub enum CommandError {
          If eviction is off, turn it on with 'CONFIG SET maxmemory-policy allkeys-lru'."
     )]
     OutOfMemory,
+    /// The shard has fewer in-sync replicas than `min-replicas-to-write`.
+    #[error("NOREPLICAS Not enough good replicas to write.")]
+    NoReplicas,
     /// Any other text, its code included.
     #[error("{0}")]
     Other(Cow<'static, str>),
@@ -77,7 +80,7 @@ pub fn is_error(reply: &[u8]) -> bool {
 
 /// Whether a reply is an error which shows that the command did not run at all.
 pub fn is_refusal(reply: &[u8]) -> bool {
-    [&b"-CROSSSLOT "[..], b"-MOVED ", b"-OOM "].iter().any(|code| reply.starts_with(code))
+    [&b"-CROSSSLOT "[..], b"-MOVED ", b"-NOREPLICAS ", b"-OOM "].iter().any(|code| reply.starts_with(code))
 }
 
 /// As much of a client's text as Redis repeats: up to its first zero.

@@ -38,7 +38,7 @@ pub fn take_changes(shard: &mut Shard) -> Changes {
     });
     let with_end = |touched: Touched| {
         let exists = shard.has(touched.db, touched.key());
-        (touched, exists)
+        (Touched { logged: (shard.core.epoch, shard.core.log.end()), ..touched }, exists)
     };
     touched.into_iter().map(with_end).collect()
 }

@@ -117,6 +117,14 @@ impl Reply {
         self.bytes.get(mark.0..).unwrap_or_default()
     }
 
+    /// Removes what was written since `mark`, and returns it.
+    pub fn split_off(&mut self, mark: Mark) -> Self {
+        let shared = self.shared.drain(mark.1..).map(|(at, value)| (at - mark.0, value)).collect();
+        let bytes = self.bytes[mark.0..].to_vec();
+        self.bytes.truncate(mark.0);
+        Self { bytes, shared, ..Self::new(self.resp) }
+    }
+
     /// Whether nothing was written.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()

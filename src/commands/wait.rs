@@ -34,6 +34,16 @@ pub(crate) static UNTIL_REPLICATED: Command = Command {
     ..Command::BASE
 };
 
+/// `wait.durable replicas shard epoch offset [shard epoch offset …]`: replies 1 once all in-sync replicas have these positions,
+/// and at least `replicas` do. Replies 0 if one of them is lost, or that takes too long. Since format 5.
+pub(crate) static UNTIL_DURABLE: Command = Command {
+    name: "wait.durable",
+    arity: -5,
+    flags: Flags::READONLY.and(Flags::REPEATABLE),
+    run: Run::Replicated,
+    ..Command::BASE
+};
+
 /// `wait.confirmed positions`: replies at once with those of the positions that all replicas have.
 pub(crate) static CONFIRMED: Command = Command {
     name: "wait.confirmed",
@@ -60,7 +70,7 @@ fn is_confirmed(node: &Node, topology: &Topology, position @ (id, epoch, offset)
     let core = &shard.core;
     let serves = core.role == Role::Primary && core.epoch == agreed.epoch && epoch <= core.epoch;
     let mut replicas = agreed.replicas.iter().map(|replica| topology.alive(replica));
-    let has_it = |member| core.acked.iter().any(|acked| Some(acked.0) == member && acked.1 >= offset);
+    let has_it = |member: Option<_>| member.and_then(|member| core.acks.of(member)) >= Some(offset);
     serves && !is_lost(topology, position) && replicas.all(has_it)
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use ringfort_protocol::{glob, slot_rule::SlotRule};
 
 use super::{
-    SavePoints, Settings, maxmemory,
+    SavePoints, Settings, durability, maxmemory,
     value::{
         Why, admin_auth, allowed, demand, format, integer, level, percentile, percentiles, permissions,
         policy, size, user_field, word, yes_or_no,
@@ -448,6 +448,8 @@ pub static DIRECTIVES: &[Directive] = &[
         },
     },
     Directive { scope: Scope::Always, ..number!("replicas", integer, replicas, 0..=255) },
+    durability::MODE_DIRECTIVE,
+    durability::MIN_DIRECTIVE,
     number!("lease-ms", integer, lease_ms, 50..=60_000).at(When::Start),
     // The process.
     text!("bind", bind),

@@ -179,6 +179,7 @@ pub fn rewritten(text: &str, settings: &Settings, mut users: BTreeMap<String, St
         directive.can_change()
             && !seen.contains(&directive.name)
             && value(directive, settings) != directive.default()
+            && !super::durability::is_derived(directive, settings)
     };
     let missing = DIRECTIVES.iter().filter(changed);
     let missing = missing.map(|directive| written(directive.name, &value(directive, settings)));

@@ -9,6 +9,7 @@
 
 mod client_budget;
 pub mod directives;
+mod durability;
 pub mod file;
 mod inert;
 mod limit_file;
@@ -29,7 +30,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use ringfort_cluster::{Capacity, DefaultLimit, MemoryLimit};
+use ringfort_cluster::{Capacity, DefaultLimit, Durability, DurabilityEdit, MemoryLimit, Topology};
 use tokio::sync::Notify;
 
 pub use self::{
@@ -234,6 +235,10 @@ pub struct Settings {
     pub shards: u16,
     /// Copies of each shard beside its primary: the number in force, and at start the one that was given.
     pub replicas: u8,
+    /// The replication mode and the number of replicas that a write needs: those in force, and at start those that were given.
+    pub durability: Durability,
+    /// The number that `min-replicas-to-write` stands for at present.
+    pub min_replicas_in_force: u8,
     /// How long a node may be silent before it is replaced, in milliseconds, at the founding of the cluster.
     pub lease_ms: u32,
     /// The rule by which keys without a hash tag get their slots: the one in force, and at start the one that was given.
@@ -328,6 +333,8 @@ impl Default for Settings {
             weight: 1,
             shards: cluster.shards,
             replicas: cluster.replicas,
+            durability: cluster.durability,
+            min_replicas_in_force: 0,
             lease_ms: cluster.lease_ms,
             slot_rule: String::new(),
             source: String::new(),
@@ -387,6 +394,8 @@ pub struct Plan {
     pub slot_rule: Option<String>,
     /// A new number of replicas.
     pub replicas: Option<u8>,
+    /// A new replication mode, or a new number of replicas that a write needs.
+    pub durability: Option<DurabilityEdit>,
     /// Whether `maxmemory` is changed, so that the node must save and announce its limit.
     pub saves_limit: bool,
     /// A new limit for all nodes that have none of their own.
@@ -403,7 +412,12 @@ impl Plan {
 
     /// Whether it can take effect on this node without the council.
     pub fn is_for_node(&self) -> bool {
-        self.of_cluster.is_empty() && self.slot_rule.is_none() && self.replicas.is_none()
+        self.of_cluster.is_empty() && self.slot_rule.is_none() && !self.is_about_replication()
+    }
+
+    /// Whether it changes how shards are replicated, which holds for the whole cluster on either port.
+    pub fn is_about_replication(&self) -> bool {
+        self.replicas.is_some() || self.durability.is_some()
     }
 
     /// Whether the change is in force on this node already, and only the limit is left to save and announce.
@@ -539,6 +553,9 @@ impl Config {
             match directive.scope {
                 Scope::Node => plan.of_node.push(((*name).into(), (*text).into())),
                 Scope::Cluster => _ = plan.of_cluster.insert(directive.name.into(), value),
+                Scope::Always if pairs.iter().all(|(name, _)| durability::is_named(name)) => {
+                    durability::add_to(plan.durability.get_or_insert_default(), directive, &changed);
+                }
                 Scope::Always if pairs.len() > 1 => return Err(Refused::bad(name, "set it alone")),
                 Scope::Always if directive.name == "replicas" => plan.replicas = Some(changed.replicas),
                 Scope::Always => plan.slot_rule = Some(value),
@@ -580,12 +597,16 @@ impl Config {
         known.clone_from(directives);
     }
 
-    /// Adopts the cluster's number of replicas.
-    pub fn adopt_replicas(&self, replicas: u8) {
+    /// Adopts the cluster's number of replicas and its durability.
+    pub fn adopt_replication(&self, topology: &Topology) {
         let _one_at_a_time = lock(&self.of_cluster);
         let before = self.load();
-        if before.replicas != replicas {
-            self.store(Settings { replicas, ..Settings::clone(&before) });
+        let ringfort_cluster::Settings { replicas, durability, .. } = topology.settings;
+        let min_replicas_in_force = topology.min_replicas();
+        if (before.replicas, before.durability, before.min_replicas_in_force)
+            != (replicas, durability, min_replicas_in_force)
+        {
+            self.store(Settings { replicas, durability, min_replicas_in_force, ..Settings::clone(&before) });
         }
     }
 

@@ -62,7 +62,6 @@ const CIPHERS: &str = "ciphers are not for choice: only those are offered that a
     if the key is stolen";
 const KEY_PASS: &str = "keys must not be encrypted: write the key anew by `openssl pkey -in FILE -out NEW`, and let \
     only the node's user read it";
-const COPIES: &str = "a write does not wait for replicas by itself: let clients use WAIT";
 const HOST: &str = "clients are given the address in announce-host";
 const PROMOTION: &str = "every replica may become a primary; a node of weight 0 holds no data";
 const SHUTDOWN: &str = "a node saves before it stops if the setting save is set, and only then";
@@ -97,8 +96,6 @@ const PROMISES: &[Promise] = &[
     ("import-mode", is_no, "there is no mode for imports"),
     ("include", is_empty, "only one file is read: put the lines into it"),
     ("loadmodule", is_empty, "there are no modules"),
-    ("min-replicas-to-write", is_zero, COPIES),
-    ("min-slaves-to-write", is_zero, COPIES),
     ("rdma-port", is_zero, "there is no RDMA"),
     ("rename-command", is_empty, "commands keep their names"),
     ("replica-announce-ip", is_empty, "set announce-host"),

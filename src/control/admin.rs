@@ -43,6 +43,8 @@ pub enum Admin {
     Loss,
     /// The other nodes are gone for good, and this one is to go on alone.
     Recover,
+    /// The shards that wait in `sync` mode are to go on without some acknowledged writes.
+    AcceptLoss,
 }
 
 impl Admin {
@@ -66,9 +68,10 @@ impl Admin {
             "rebalance" => Ok(Self::Rebalance),
             "loss" => Ok(Self::Loss),
             "recover" => Ok(Self::Recover),
+            "accept-loss" => Ok(Self::AcceptLoss),
             _ => Err(CommandError::other(
                 "ERR RINGFORT takes STATUS, REPORT, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, \
-                 LOSS or RECOVER",
+                 LOSS, RECOVER or ACCEPT-LOSS",
             )),
         }
     }
@@ -107,6 +110,7 @@ impl Control {
             }
             Admin::Loss => self.loss().await,
             Admin::Recover => self.recover().await,
+            Admin::AcceptLoss => self.ask(Change::AcceptLoss).await,
         }
     }
 

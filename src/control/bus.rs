@@ -46,8 +46,10 @@ pub struct Served {
     pub has_password: bool,
     /// Where connections with requests go: one for each event loop.
     pub to_loops: Vec<mpsc::UnboundedSender<Detached>>,
-    /// Where connections go that carry the logs of shards.
-    pub to_replication: mpsc::UnboundedSender<(Purpose, Detached)>,
+    /// Where connections go that carry the logs of shards: one for each event loop.
+    pub to_followers: Vec<mpsc::UnboundedSender<Detached>>,
+    /// Where the connections of outlets go.
+    pub to_outlets: mpsc::UnboundedSender<Detached>,
 }
 
 /// Takes connections in for as long as the node runs.
@@ -110,9 +112,14 @@ impl Served {
             Purpose::Requests => {
                 drop(self.to_loops[turn % self.to_loops.len()].send(connection.detach()?));
             }
-            Purpose::Replication | Purpose::Outlet => {
-                drop(self.to_replication.send((purpose, connection.detach()?)));
+            Purpose::Replication => {
+                // The peers are spread evenly, and the first loop, which has other work, comes last.
+                let topology = self.council.topology().load();
+                let me = self.node.get().map(|node| node.id);
+                let rank = topology.nodes.keys().filter(|id| Some(**id) != me && **id < caller).count();
+                drop(self.to_followers[(rank + 1) % self.to_followers.len()].send(connection.detach()?));
             }
+            Purpose::Outlet => drop(self.to_outlets.send(connection.detach()?)),
         }
         Ok(())
     }

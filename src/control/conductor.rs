@@ -13,7 +13,7 @@ use ringfort_cluster::{
     Change, Epoch, Member, NodeId, NodeState, ShardChange, ShardId, Step, Topology, Version,
     council::Council,
     events::Kind,
-    flapping,
+    flapping, handover,
     placement::{Placement, place},
     planner::{Limits, next_steps_within, progress},
     room::Room,
@@ -24,6 +24,9 @@ use crate::node::Node;
 
 /// Steps in one proposal: far below its limit in bytes.
 pub const STEPS_AT_ONCE: usize = 512;
+
+/// How long a dead node keeps its copies while shards refuse writes for lack of them. It outlasts most pauses.
+const URGENT_REPAIR_AFTER_MS: u32 = 1_000;
 
 /// The version of the topology, the nodes that were given up, when the memory of the nodes was surveyed, and the nodes
 /// that get no primaries because they keep failing.
@@ -95,13 +98,15 @@ impl Conductor {
             self.note_beginnings(loaded.len(), empty.len());
             return true;
         }
-        let gone = self.gone(&topology, now);
+        self.note_deaths(&topology, now);
+        let gone = self.dead_for(topology.settings.repair_after_ms, now);
         if let Err(error) = self.council.reconcile(&gone).await {
             tracing::debug!(%error, "the council could not be brought in line with the topology");
         }
         let (spaces, surveyed) = self.survey.latest(now);
+        let replaced = self.to_replace(&topology, gone, now);
         let seen =
-            (topology.version, gone, surveyed, flapping::held_back(&topology, self.node.clock.wall_ms()));
+            (topology.version, replaced, surveyed, flapping::held_back(&topology, self.node.clock.wall_ms()));
         let mut steps = Vec::new();
         if self.settled.as_ref() != Some(&seen) {
             // Nodes of an earlier release do not report their memory.
@@ -146,16 +151,37 @@ impl Conductor {
         changed
     }
 
-    /// The dead nodes whose grace is over: they are not expected back.
-    fn gone(&mut self, topology: &Topology, now: u64) -> BTreeSet<NodeId> {
+    /// Records since when each dead node is dead.
+    fn note_deaths(&mut self, topology: &Topology, now: u64) {
         let dead = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| node.state == NodeState::Dead);
         self.dead_since.retain(|id, _| dead(id));
         for id in topology.nodes.keys().filter(|id| dead(id)) {
             self.dead_since.entry(*id).or_insert(now);
         }
-        let grace = u64::from(topology.settings.repair_after_ms) * 1_000_000;
+    }
+
+    /// The nodes that have been dead for longer than this.
+    fn dead_for(&self, millis: u32, now: u64) -> BTreeSet<NodeId> {
+        let grace = u64::from(millis) * 1_000_000;
         let over = |(id, since): (&NodeId, &u64)| (now > since + grace).then_some(*id);
         self.dead_since.iter().filter_map(over).collect()
+    }
+
+    /// The nodes whose copies are to be rebuilt elsewhere: those that are `gone`, and those without which shards refuse
+    /// writes.
+    fn to_replace(&self, topology: &Topology, mut gone: BTreeSet<NodeId>, now: u64) -> BTreeSet<NodeId> {
+        let holds_data = |id: &&NodeId| topology.nodes[*id].accepts_shards();
+        if topology.may_refuse_writes_without(self.dead_since.keys().filter(holds_data).count()) {
+            gone.extend(self.dead_for(URGENT_REPAIR_AFTER_MS, now));
+        }
+        if handover::replaces_stopping_nodes(topology) {
+            let is_stopping = |id: &&NodeId| topology.nodes[*id].leaving;
+            if topology.nodes.keys().any(|id| is_stopping(&id) && topology.alive(id).is_some()) {
+                gone.extend(self.dead_since.keys());
+            }
+            gone.extend(topology.nodes.keys().filter(is_stopping));
+        }
+        gone
     }
 
     /// The steps towards the wanted placement, and the handing over of nodes that are about to stop.

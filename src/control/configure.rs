@@ -4,7 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use ringfort_cluster::{Change, Directives, Member, ProposeError, Refused, Settings, Topology, Version};
+use ringfort_cluster::{
+    Change, Directives, DurabilityEdit, Member, ProposeError, Refused, Settings, Topology, Version,
+};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -44,7 +46,7 @@ pub struct Search {
 pub fn adopt_settings(node: &Node, topology: &Topology) {
     node.config.load().limits.upgrade.set(topology.is_upgrading());
     node.config.adopt(&topology.directives.0, &topology.slot_rule.in_force);
-    node.config.adopt_replicas(topology.settings.replicas);
+    node.config.adopt_replication(topology);
     node.config.adopt_default_limit(topology.default_limit);
     let other_users = access::adopt(node, &topology.directives.0);
     node.shorten_logs();
@@ -81,6 +83,13 @@ impl Control {
     pub(super) async fn set_replicas(&self, replicas: u8) -> Result<String, String> {
         let settings = Settings { replicas, ..self.council.topology().load().settings.clone() };
         let version = self.decide(Change::Configure(settings)).await?;
+        self.applied_everywhere(version).await?;
+        Ok("OK".into())
+    }
+
+    /// Sets the replication mode, or the number of replicas that a write needs.
+    pub(super) async fn set_durability(&self, edit: DurabilityEdit) -> Result<String, String> {
+        let version = self.decide(Change::SetDurability(edit)).await?;
         self.applied_everywhere(version).await?;
         Ok("OK".into())
     }

@@ -2,7 +2,8 @@
 //!
 //! The node announces its stop, and the controller names an in-sync replica as the successor of each of its shards. Where
 //! there is none, the node waits for the full syncs under way and [plans](ringfort_cluster::handover) new ones. It also
-//! waits for other stopping nodes, which may need its vote or its replicas.
+//! waits for other stopping nodes, which may need its vote or its replicas. If writes need a number of
+//! replicas, it waits until the controller has rebuilt its copies on other nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +15,7 @@ use std::{
 use futures_util::future::join_all;
 use ringfort_cluster::{
     Change, NodeId, Shard, ShardId, Topology,
-    handover::{self, Plan, has_successor, receivers, stays},
+    handover::{self, Plan, has_successor, needs_replacement, receivers, stays},
     room::{Room, Space},
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -269,6 +270,7 @@ fn pending(node: &Node, topology: &Topology, makes_copies: bool) -> usize {
     let has_receiver = receivers(topology).next().is_some();
     let is_pending = |(id, shard): &(ShardId, &Shard)| match shard.primary {
         Some(primary) if !makes_copies => primary == node.member() && has_successor(topology, shard),
+        Some(_) if shard.is_in_sync(node.member()) && needs_replacement(topology, shard) => true,
         Some(primary) => has_receiver && !stays(topology, &primary.node),
         // The controller may promote this node's copy.
         None => makes_copies && has_receiver && shard.is_held_by(&node.id) && has_complete_copy(node, *id),

@@ -44,8 +44,8 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, Directives, MemoryLimit, NodeInfo, ProposeError, Refused, ShardChange, ShardId, Topology,
-    Verdict, Version,
+    Change, Directives, DurabilityEdit, MemoryLimit, NodeInfo, ProposeError, Refused, ShardChange, ShardId,
+    Topology, Verdict, Version,
     council::{Council, JoinError},
     directory::Directory,
     lease::{
@@ -91,6 +91,8 @@ pub enum What {
     Directives(Directives),
     /// Every shard is to have this number of replicas.
     Replicas(u8),
+    /// The replication mode, or the number of replicas that a write needs, is to change.
+    Durability(DurabilityEdit),
     /// This node's `maxmemory` has changed. The value, if any, is the new limit of nodes that have none of their own.
     Limit(Option<MemoryLimit>),
     /// Users are to be changed on all nodes.
@@ -419,6 +421,7 @@ impl Control {
                     What::Admin(what) => this.administer(what).await,
                     What::Directives(directives) => this.set_directives(directives).await,
                     What::Replicas(replicas) => this.set_replicas(replicas).await,
+                    What::Durability(edit) => this.set_durability(edit).await,
                     What::Limit(default_limit) => this.publish_limit(default_limit).await,
                     What::Users(edit) => this.edit_users(&edit, Directives::default()).await,
                     What::SlotRule(text, search) => this.set_slot_rule(text, search).await,

@@ -1,7 +1,8 @@
 //! How the leader chooses a new primary for a shard that has none.
 //!
 //! It asks every living holder, in sync or not, and promotes the most advanced copy of the current history. So a write
-//! survives as long as one holder that has it answers.
+//! survives as long as one holder that has it answers. In `sync` mode, only a copy that is known to have all acknowledged
+//! writes is promoted, unless an operator has accepted the loss.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,6 +52,12 @@ impl Candidate {
         Self { prefix: shard.shared_prefix(epoch, end), is_in_sync, is_undiverged, epoch, end, member }
     }
 
+    /// Whether it has all writes that `sync` mode has acknowledged.
+    fn is_lossless(&self, shard: &Shard) -> bool {
+        let was_in_sync = shard.is_in_sync(self.member) || shard.eligible.contains(&self.member.node);
+        was_in_sync && self.is_undiverged || ringfort_cluster::host::mistake("promote_copy_out_of_sync")
+    }
+
     /// The next step towards making this copy the primary. `in_sync` are the candidates that are in sync.
     fn promotion(&self, topology: &Topology, shard: &Shard, in_sync: Vec<Member>) -> Step {
         let Self { member: to, epoch, end: at, .. } = *self;
@@ -97,6 +104,7 @@ impl Conductor {
             let candidates: Vec<Candidate> = holders
                 .iter()
                 .filter_map(|member| Some(Candidate::new(shard, *member, copy(&told, id, member)?)))
+                .filter(|copy| !topology.forbids_loss(shard) || copy.is_lossless(shard))
                 .collect();
             let sealed: Vec<Member> =
                 candidates.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.member).collect();
@@ -121,7 +129,10 @@ impl Conductor {
                             "a holder has not reported its copy in time; the shard is promoted without it");
                     }
                     // A shard that waits for a snapshot comes by here on every turn.
-                    if sealed.is_empty() && !self.orphaned_since.contains_key(&id) {
+                    if sealed.is_empty()
+                        && !topology.forbids_loss(shard)
+                        && !self.orphaned_since.contains_key(&id)
+                    {
                         tracing::warn!(shard = %id, to = %best.member, epoch = %best.epoch, offset = %best.end,
                             "no copy in sync is left of a shard; the most advanced one takes over");
                     }

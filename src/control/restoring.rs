@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::future::join_all;
 use ringfort_cluster::{
-    Council, Epoch, Member, NodeId, Offset, Shard, ShardChange, ShardId, Step, Topology,
+    Council, Epoch, LossConsent, Member, NodeId, Offset, Shard, ShardChange, ShardId, Step, Topology,
     events::Kind,
     handover::{receivers, stays},
 };
@@ -150,6 +150,13 @@ fn stopped_nodes(topology: &Topology) -> BTreeSet<NodeId> {
     stopped.map(|(id, _)| *id).filter(|id| !unsaved.contains(id)).collect()
 }
 
+/// Whether a stopping node has reported its last snapshot.
+fn has_saved_last(topology: &Topology, node: NodeId) -> bool {
+    let of_node = topology.events.after(0).filter(|event| event.node == Some(node));
+    let last = of_node.filter(|event| matches!(event.kind, Kind::Stopping | Kind::Snapshot)).last();
+    last.is_some_and(|event| event.kind == Kind::Snapshot)
+}
+
 /// A node's address for clients.
 fn address(topology: &Topology, node: &NodeId) -> String {
     let address = topology.nodes.get(node).map(|node| &node.info.address);
@@ -183,7 +190,9 @@ impl Conductor {
                 continue;
             };
             // A new epoch on a node that is about to exit would outrank the last snapshot of the old primary.
-            if all_stop && !stays(topology, &to.node) {
+            if !stays(topology, &to.node)
+                && (all_stop || topology.is_sync() && has_saved_last(topology, to.node))
+            {
                 continue;
             }
             let position = copy(id, &to).map(|(epoch, offset)| Position::of_copy(shard, epoch, offset));
@@ -205,9 +214,17 @@ impl Conductor {
         self.restoring.report(&self.council, topology, &orphans);
         let (mut loads, mut empty) = (Loads::new(), 0);
         for Orphan { id, copy, waited } in orphans {
-            let step = match self.restoring.source(topology, id, copy.as_ref().map(|copy| copy.0), waited) {
+            let shard = topology.shard(id);
+            let source = self.restoring.source(topology, id, copy.as_ref().map(|copy| copy.0), waited);
+            let step = match source {
+                _ if copy.is_none()
+                    && topology.forbids_loss(shard)
+                    && self.restoring.loses_writes(&source, id, shard) =>
+                {
+                    (shard.loss_consent == LossConsent::NotNeeded).then_some(Step::AwaitConsent)
+                }
                 Source::Node { on, snapshot } => {
-                    loads.entry((on, snapshot)).or_default().push((id, topology.shard(id).epoch.next()));
+                    loads.entry((on, snapshot)).or_default().push((id, shard.epoch.next()));
                     Some(Step::StartEmpty { on })
                 }
                 Source::Away(_) => None,
@@ -327,6 +344,24 @@ impl Restoring {
         let awaited =
             shard.replicas.iter().rev().filter(may_have_newer).find(|node| is_awaited(node)).copied();
         awaited.map_or(best, Source::Away)
+    }
+
+    /// Whether a shard without a copy in memory may lose acknowledged writes if it starts from `source`. A snapshot has all
+    /// of them if it is as new as the one that the last primary saved at its stop.
+    fn loses_writes(&self, source: &Source, id: ShardId, shard: &Shard) -> bool {
+        match source {
+            Source::Node { snapshot, .. } => {
+                let saved = manifest::newest_first(self.manifests.values(), id.0);
+                let chosen =
+                    saved.iter().find(|saved| saved.0.id == *snapshot).and_then(|saved| saved.2.position);
+                let finals = saved.iter().filter(|saved| saved.2.is_final);
+                !finals
+                    .filter_map(|saved| saved.2.position)
+                    .any(|end| end.epoch == shard.epoch && Some(end) <= chosen)
+            }
+            Source::Away(_) => false,
+            Source::Nothing => true,
+        }
     }
 
     /// Logs for how many shards each absent node is needed, and adds an event for a node whose time is up.

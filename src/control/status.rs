@@ -32,6 +32,15 @@ pub struct Status {
     pub shards_without_primary: usize,
     /// Shards with fewer copies in sync than wanted.
     pub shards_short_of_copies: usize,
+    /// `async` or `sync`. A node of an earlier release does not report it.
+    #[serde(default)]
+    pub replication_mode: String,
+    /// Shards that are not served until an operator accepts the loss of acknowledged writes.
+    #[serde(default)]
+    pub shards_awaiting_consent: usize,
+    /// Shards that refuse writes because of `min-replicas-to-write`.
+    #[serde(default)]
+    pub shards_refusing_writes: usize,
     /// Moves of primaries and copies that are left until the wanted placement is reached.
     pub moves_left: usize,
     /// Whether nodes of the release before this one may be in the cluster, so that it does not use what they lack.
@@ -139,6 +148,9 @@ fn status(node: &Node, council: &Council) -> Status {
         shards: topology.shards.len(),
         shards_without_primary: without_primary(&topology),
         shards_short_of_copies: short_of_copies(&topology),
+        replication_mode: topology.settings.durability.mode.name().into(),
+        shards_awaiting_consent: topology.awaiting_consent(),
+        shards_refusing_writes: topology.refusing_writes(),
         moves_left: progress.moves_left + progress.switches_left + progress.drops_left,
         mixed: topology.is_upgrading(),
         degraded: degradation::of_cluster(node, &topology),
@@ -176,8 +188,8 @@ fn lag(node: &Node, topology: &Topology, member: ringfort_cluster::Member) -> u6
         |(_, shard): &(_, &ringfort_cluster::Shard)| shard.primary == Some(me) && shard.is_in_sync(member);
     let behind = topology.shards().filter(follows).filter_map(|(id, _)| {
         let shard = node.store.try_lock(id)?;
-        let acked = shard.core.acked.iter().find(|acked| acked.0 == member);
-        Some(acked.map_or(0, |acked| shard.core.log.end().0.saturating_sub(acked.1.0)))
+        let acked = shard.core.acks.of(member);
+        Some(acked.map_or(0, |acked| shard.core.log.end().0.saturating_sub(acked.0)))
     });
     behind.max().unwrap_or(0)
 }

@@ -316,7 +316,8 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
             tracing::error!("a peer sent bytes that are no request; its connection is closed");
             return;
         }
-        if !this.out.borrow().is_empty() {
+        // The lease is checked at the end of this turn, also for replies that wait for replicas.
+        if !this.out.borrow().is_empty() || this.ran_here.get() {
             of.owe_peer(connection);
         }
         if more {

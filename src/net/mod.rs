@@ -64,7 +64,7 @@ use crate::{
     node::Node,
     outlet,
     pubsub::Receipt,
-    replication,
+    replication::{self, Shipper},
     router::{ConnKey, LogPositions, Output, ReplyTo, Router, Shared, Wakeups},
     runtime::{tasks, ticks},
     session::{MEASURED_FROM, Spare},
@@ -115,8 +115,10 @@ pub struct Start {
     pub greeted: mpsc::Receiver<Greeted>,
     /// Connections by which peers send requests: authenticated by the bus and handed to this loop.
     pub peers: mpsc::UnboundedReceiver<Detached>,
-    /// Woken when something was written to a log.
-    pub replication: Arc<Notify>,
+    /// Connections by which primaries send their logs.
+    pub primaries: mpsc::UnboundedReceiver<Detached>,
+    /// Sends the logs of this node.
+    pub shipper: Arc<Shipper>,
     /// Takes commands for the control thread.
     pub control: mpsc::UnboundedSender<control::Command>,
     /// Where the loop shows that it turns.
@@ -125,7 +127,7 @@ pub struct Start {
     pub index: usize,
     /// How many loops there are.
     pub loops: usize,
-    /// What replication needs, on the loop that runs it.
+    /// What the driver of replication needs, on the loop that runs it.
     pub beside: Option<replication::Start>,
     /// How far the node is on its way to its end.
     pub phase: watch::Receiver<Phase>,
@@ -165,6 +167,8 @@ pub(crate) struct EventLoop {
     /// Woken when a connection of a client or a peer has ended.
     ended: Notify,
     waits: Notify,
+    /// Woken when output has begun to wait for replicas.
+    gated: Notify,
     /// The clients that CLIENT PAUSE holds up.
     paused: RefCell<Vec<ConnKey>>,
     pauses: Notify,
@@ -176,7 +180,9 @@ pub(crate) struct EventLoop {
     deadline: Notify,
     /// When that wait ends.
     next_deadline: Cell<Option<BootTime>>,
-    replication: Arc<Notify>,
+    shipper: Arc<Shipper>,
+    /// Whether logs are to be shipped at the end of this turn.
+    has_logged: Cell<bool>,
     control: mpsc::UnboundedSender<control::Command>,
     busy_pause: BusyPause,
     /// Clients that have sent something in this turn.
@@ -197,12 +203,10 @@ pub fn start(start: Start, guard: impl Send + 'static) -> io::Result<()> {
 
 impl EventLoop {
     async fn run(start: Start, busy_pause: BusyPause) -> io::Result<()> {
-        let Start { node, listeners, greeted, bus, topology, peers, replication, control, phase, .. } = start;
+        let Start { node, listeners, greeted, bus, topology, peers, shipper, control, phase, .. } = start;
         let router = Router::new(node, Arc::clone(&start.shared), start.index, start.seed);
-        let this = Rc::new(Self::new(router, bus, replication, control, busy_pause));
-        if let Some(beside) = start.beside {
-            replication::start(beside);
-        }
+        let this = Rc::new(Self::new(router, bus, shipper, control, busy_pause));
+        replication::start(&this.node, start.primaries, start.beside);
         tasks::local("turns", Rc::clone(&this).show_turns(start.beats, start.index));
         this.start_upkeep(start.index, start.loops);
         if start.index == 0 {
@@ -217,6 +221,7 @@ impl EventLoop {
         tasks::local("held", Rc::clone(&this).release_held());
         tasks::local("topology", Rc::clone(&this).follow_topology(topology));
         tasks::local("retry", Rc::clone(&this).retry_forever());
+        tasks::local("acks", Rc::clone(&this).release_replicated());
         tasks::local("served", Rc::clone(&this).pass_served_on(start.shared, start.index));
         tasks::local("deadlines", Rc::clone(&this).end_overdue_waits());
         tasks::local("pauses", Rc::clone(&this).end_pauses());
@@ -231,7 +236,7 @@ impl EventLoop {
     fn new(
         router: Router,
         bus: Arc<Bus>,
-        replication: Arc<Notify>,
+        shipper: Arc<Shipper>,
         control: mpsc::UnboundedSender<control::Command>,
         busy_pause: BusyPause,
     ) -> Self {
@@ -252,6 +257,7 @@ impl EventLoop {
             arrived: RefCell::default(),
             ended: Notify::new(),
             waits: Notify::new(),
+            gated: Notify::new(),
             paused: RefCell::default(),
             pauses: Notify::new(),
             targets: Rc::default(),
@@ -259,7 +265,8 @@ impl EventLoop {
             walks: Notify::new(),
             deadline: Notify::new(),
             next_deadline: Cell::default(),
-            replication,
+            shipper,
+            has_logged: Cell::new(false),
             control,
             busy_pause,
             readers: Cell::new(0),
@@ -429,6 +436,24 @@ impl EventLoop {
                     router.begin_turn();
                     router.handle_retry();
                 });
+            }
+        }
+    }
+
+    /// Delivers the output that waits for replicas, as their acknowledgements arrive.
+    async fn release_replicated(self: Rc<Self>) {
+        loop {
+            self.gated.notified().await;
+            loop {
+                let arrived = self.node.ack_signal.arrived();
+                self.with_router(|router| {
+                    router.begin_turn();
+                    router.handle_acks();
+                });
+                if !self.router.borrow().awaits_acks() {
+                    break;
+                }
+                arrived.await;
             }
         }
     }
@@ -632,19 +657,19 @@ impl EventLoop {
             // A reply may have let a session run further commands.
             ran |= router.take_ran();
         }
-        let Wakeups { retry, evict, resume, replicate, flush_links } = router.poll_wakeups();
+        let Wakeups { retry, await_acks, evict, resume, replicate, flush_links } = router.poll_wakeups();
         let jobs = [
             (retry, &self.waits),
+            (await_acks, &self.gated),
             (evict, &self.over_limit),
             (resume, &self.walks),
-            (replicate, &self.replication),
         ];
         for (has_work, job) in jobs {
             if has_work {
                 job.notify_one();
             }
         }
-        if flush_links {
+        if flush_links | (replicate && !self.has_logged.replace(true)) {
             self.arrivals.send.raise();
         }
         let next_deadline = router.poll_timeout();
@@ -761,6 +786,9 @@ impl EventLoop {
         router.count_sent(bytes_out);
         for (link, queue) in self.links.borrow().iter().zip(router.links_mut().iter_mut()) {
             link.flush(queue);
+        }
+        if self.has_logged.take() {
+            self.shipper.try_ship();
         }
         self.account_router(&router, spare.bytes());
         self.busy_pause.end_turn(self.readers.take(), router.awaits_peers());

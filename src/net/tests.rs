@@ -52,7 +52,8 @@ fn with_silent_loop(test: impl AsyncFnOnce(Rc<EventLoop>, Arc<Reads>)) {
         let bus = Arc::new(Bus::new(node.id, ""));
         let router = Router::new(Arc::new(node), Arc::new(Shared::new(1)), 0, 7);
         let (control, _commands) = mpsc::unbounded_channel();
-        let this = Rc::new(EventLoop::new(router, bus, Arc::default(), control, Default::default()));
+        let shipper = Arc::new(Shipper::new(Arc::clone(router.node())));
+        let this = Rc::new(EventLoop::new(router, bus, shipper, control, Default::default()));
         test(this, clock).await;
     });
 }

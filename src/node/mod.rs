@@ -25,6 +25,7 @@ use crate::{
     },
 };
 
+pub mod ack_signal;
 pub mod allocator;
 pub mod allowance;
 pub mod conditions;
@@ -91,9 +92,9 @@ pub struct Node {
     pub snapshots: snapshots::Snapshots,
     /// How many outlets follow the shards that this node is primary of.
     pub outlets: AtomicUsize,
-    /// Counts acknowledgements of replicas.
-    pub acks: AtomicU64,
-    /// Woken when a replica has acknowledged something.
+    /// Connects the event loops that wait for acknowledgements with replication.
+    pub ack_signal: ack_signal::AckSignal,
+    /// Woken when held requests may be able to run: keys or shards were released, or replicas have made room.
     pub acked: tokio::sync::Notify,
     /// How far the cluster follows another server, as this node has last seen it: see [`Node::source`].
     pub source: arc_swap::ArcSwapOption<SourceState>,

@@ -117,7 +117,7 @@ pub(crate) fn node_with(settings: crate::config::Settings) -> Node {
         scripts: Default::default(),
         libraries: Default::default(),
         snapshots: Default::default(),
-        acks: Default::default(),
+        ack_signal: Default::default(),
         acked: Default::default(),
         source: Default::default(),
     };

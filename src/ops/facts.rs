@@ -125,8 +125,8 @@ impl ShardSample {
         let core = &shard.core;
         let keys = (0..DATABASES).map(|db| (db, shard.len(db) as u64)).filter(|(_, keys)| *keys > 0);
         let lag =
-            |(member, offset): &(Member, Offset)| (member.node, core.log.end().0.saturating_sub(offset.0));
-        let lags = core.acked.iter().filter(|_| serves(core.role)).map(lag);
+            |(member, offset): (Member, Offset)| (member.node, core.log.end().0.saturating_sub(offset.0));
+        let lags = core.acks.all().into_iter().filter(|_| serves(core.role)).map(lag);
         Self { role: core.role, keys: keys.collect(), lag: lags.collect() }
     }
 }
@@ -167,7 +167,10 @@ mod tests {
         ] {
             let core = &mut store.lock(ShardId(id)).core;
             core.log.restart(Offset(100));
-            core.acked = acked.to_vec();
+            let topology = crate::node::testing::topology();
+            let agreed = topology.shard(ShardId(id));
+            core.acks.lead(&topology, agreed, 0);
+            acked.into_iter().for_each(|(member, offset)| core.acks.note(member, agreed.epoch, offset));
         }
         let mut seen = Seen::new();
         let sum = Shards::gather(&store, &mut seen);

@@ -398,6 +398,19 @@ pub const METRICS: &[Metric] = &[
         status::without_primary(&facts.topology) as f64
     }),
     gauge(
+        "topology_shards_awaiting_consent",
+        "Shards that are not served until an operator accepts the loss of acknowledged writes.",
+        |facts| facts.topology.awaiting_consent() as f64,
+    ),
+    gauge(
+        "topology_shards_refusing_writes",
+        "Shards with fewer in-sync replicas than min-replicas-to-write.",
+        |facts| facts.topology.refusing_writes() as f64,
+    ),
+    gauge("topology_sync_mode", "1 if replication-mode is sync.", |facts| {
+        f64::from(facts.topology.is_sync())
+    }),
+    gauge(
         "topology_shards_short_of_copies",
         "Shards with fewer copies in sync than the cluster wants and has nodes for.",
         |facts| status::short_of_copies(&facts.topology) as f64,

@@ -327,7 +327,7 @@ mod tests {
         assert!(pair.source.end().is_empty());
         for id in (0..testing::SHARDS).map(ShardId) {
             let shard = pair.node.store.lock(id);
-            assert!(shard.core.copies.is_empty() && shard.core.acked.is_empty());
+            assert!(shard.core.copies.is_empty() && shard.core.acks.all().is_empty());
         }
     }
 

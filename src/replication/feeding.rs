@@ -13,7 +13,7 @@ use std::{
 
 use ringfort_cluster::Member;
 
-use super::{BUSY_PAUSE, Driver, Link, read, roles, source, source::Source, wire};
+use super::{BUSY_PAUSE, Driver, read, roles, source, source::Source, wire};
 use crate::{bus::Stream, tls::Detached};
 
 /// Time that an outlet has to say who it is.
@@ -39,11 +39,11 @@ impl Driver {
     }
 
     async fn feed_by(&self, stream: Detached) -> io::Result<()> {
-        let stream = Stream::new(stream.attach()?);
+        let stream = Arc::new(Stream::new(stream.attach()?));
         let mut input = Vec::new();
         let greeted = tokio::time::timeout(GREETING_LIMIT, self.greet(&stream, &mut input)).await;
-        let link = Rc::new(Link::new(greeted??));
-        self.outlets.borrow_mut().push(Rc::clone(&link));
+        let link = self.shipper.open(greeted??);
+        self.outlets.borrow_mut().push(Arc::clone(&link));
         // The greeting is in `input` already.
         link.wake.notify_one();
         let source = Source::to_outlet(Arc::clone(&self.node), link.to);
@@ -52,8 +52,9 @@ impl Driver {
             ended = self.send(&link, &stream, source, input) => ended,
             () = stream.lost(&self.bus, address) => Err(io::ErrorKind::TimedOut.into()),
         };
-        self.outlets.borrow_mut().retain(|other| !Rc::ptr_eq(other, &link));
-        let mut stale = link.source.take().map(Source::end).unwrap_or_default();
+        self.outlets.borrow_mut().retain(|other| !Arc::ptr_eq(other, &link));
+        self.shipper.close(&link);
+        let mut stale = link.disconnect();
         while !stale.is_empty() {
             tokio::time::sleep(BUSY_PAUSE).await;
             source::forget(&self.node, link.to, &mut stale);

@@ -96,6 +96,11 @@ impl Flow {
         has_room.then_some((slice as usize).min(SLICE))
     }
 
+    /// How many bytes the replica may read before it has to report them, so that writes do not wait for a delayed report.
+    pub(super) fn unreported_bytes(&self) -> u64 {
+        self.window.size() / 4
+    }
+
     /// Whether no bytes are in transit.
     pub(super) fn is_idle(&self) -> bool {
         self.window.in_transit() == 0

@@ -1,8 +1,9 @@
 //! What a primary asks of the council for its shards: which replicas are in sync, and which one a shard is handed over
 //! to.
 //!
-//! - A replica is *in sync* (in `async` mode) if within the last second it has acknowledged all that was in the log a
-//!   second before. If not, the primary asks to take it off the list.
+//! - A replica is *in sync* if within the last second it has acknowledged all that was in the log a second before. If
+//!   not, the primary asks to take it off the list. In `sync` mode writes wait until then, so a replica that has stopped
+//!   answering goes earlier, provided that enough others are left.
 //! - *A planned switch*: when the successor that the planner has named is in sync and close behind, the primary seals
 //!   the shard, waits until the successor has acknowledged the last offset, and asks for the new epoch. It unseals only
 //!   when a topology has settled the matter. If that takes too long, it asks the council to take the plan back, which
@@ -67,8 +68,15 @@ enum Ask {
 }
 
 impl Handoff {
-    /// Looks at all shards that this node is primary of. Returns the changes to ask the council for.
-    pub fn look(&mut self, node: &Node, topology: &Topology, now: u64) -> Vec<ShardChange> {
+    /// Looks at all shards that this node is primary of. Returns the changes to ask the council for. `stalled` are the
+    /// replicas that have stopped answering.
+    pub fn look(
+        &mut self,
+        node: &Node,
+        topology: &Topology,
+        stalled: &[Member],
+        now: u64,
+    ) -> Vec<ShardChange> {
         let me = node.member();
         self.asked.retain(|(id, _), (at, on)| now < *at + ASK_AGAIN_NS && topology.shard(*id).changed == *on);
         let mut steps = Vec::new();
@@ -101,11 +109,21 @@ impl Handoff {
             if core.role == Role::Primary {
                 self.sealed.remove(&id);
             }
+            if !stalled.is_empty() && ringfort_cluster::host::mistake("drop_replica_without_agreement") {
+                let in_sync =
+                    agreed.in_sync.iter().copied().filter(|member| !stalled.contains(member)).collect();
+                core.acks.lead(topology, &ringfort_cluster::Shard { in_sync, ..agreed.clone() }, now);
+                continue;
+            }
             for replica in agreed.replicas.iter().filter_map(|replica| topology.alive(replica)) {
-                let follows = self.follows(id, core, replica, now);
+                let others = agreed.in_sync.iter().filter(|member| ![me, replica].contains(member)).count();
+                let may_go_early = topology.is_sync()
+                    && stalled.contains(&replica)
+                    && others >= usize::from(topology.min_replicas());
+                let follows = self.follows(id, core, replica, now).or(may_go_early.then_some(false));
                 match (follows, agreed.is_in_sync(replica)) {
                     (Some(true), false) => {
-                        let from = core.in_sync.join(replica, topology.version, core.log.end());
+                        let from = core.acks.join(replica, topology.version, core.log.end());
                         if acked(core, replica) < Some(from) {
                             continue;
                         }
@@ -117,7 +135,7 @@ impl Handoff {
                         }
                         ask(&mut self.asked, id, Ask::Leave(replica), Step::LeaveInSync(replica));
                     }
-                    (Some(false), false) if core.in_sync.is_joining(replica) => {
+                    (Some(false), false) if core.acks.is_joining(replica) => {
                         // Any change of the shard settles what became of the request.
                         let (replicas, successor) = (agreed.replicas.clone(), agreed.successor);
                         ask(&mut self.asked, id, Ask::Leave(replica), Step::Place { replicas, successor });
@@ -128,7 +146,7 @@ impl Handoff {
             if let Some((at, since)) = self.sealed.get(&id).copied() {
                 let to = agreed.successor.and_then(|to| topology.alive(&to));
                 if let Some(to) = to
-                    && acked(core, to) == Some(at)
+                    && may_switch(topology, core, to, at)
                 {
                     ask(&mut self.asked, id, Ask::Switch, Step::Switch { to, at });
                 }
@@ -158,7 +176,7 @@ impl Handoff {
                 };
                 core.sealed_at = topology.version;
                 self.sealed.insert(id, (core.log.end(), now));
-                if acked(core, to) == Some(core.log.end()) {
+                if may_switch(topology, core, to, core.log.end()) {
                     let at = core.log.end();
                     ask(&mut self.asked, id, Ask::Switch, Step::Switch { to, at });
                 }
@@ -200,7 +218,13 @@ impl Handoff {
 }
 
 fn acked(core: &Core, replica: Member) -> Option<Offset> {
-    core.acked.iter().find(|acked| acked.0 == replica).map(|acked| acked.1)
+    core.acks.of(replica)
+}
+
+/// Whether a shard that is sealed at `end` may be handed over. In `sync` mode, all held replies have left by then.
+fn may_switch(topology: &Topology, core: &Core, successor: Member, end: Offset) -> bool {
+    let is_replicated = || core.acks.progress(core.epoch).is_some_and(|progress| progress.replicated >= end);
+    acked(core, successor) == Some(end) && (!topology.is_sync() || is_replicated())
 }
 
 #[cfg(test)]
@@ -215,7 +239,7 @@ mod tests {
     /// The steps that the node asks for.
     fn asks(node: &Node) -> Vec<Step> {
         let topology = node.topology.load_full();
-        let steps = Handoff::default().look(node, &topology, node.clock.boot());
+        let steps = Handoff::default().look(node, &topology, &[], node.clock.boot());
         steps.into_iter().map(|change| change.step).collect()
     }
 
@@ -234,10 +258,10 @@ mod tests {
         apply(&mut topology, place(None));
         testing::adopt(&node, topology.clone());
         let end = node.store.lock(SHARD).core.log.end();
-        node.store.lock(SHARD).core.acked.push((other, end));
+        node.store.acks.of(SHARD).note(other, Epoch(1), end);
         let mut handoff = Handoff::default();
         let mut asks = |topology: &Topology| {
-            let steps = handoff.look(&node, topology, node.clock.boot());
+            let steps = handoff.look(&node, topology, &[], node.clock.boot());
             steps.into_iter().map(|change| change.step).collect::<Vec<_>>()
         };
         assert_eq!(asks(&topology), [Step::JoinInSync(other)]);

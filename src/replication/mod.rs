@@ -3,7 +3,8 @@
 //! Replication, failover, scaling and planned stops all use it. A primary's node keeps one connection to each node that
 //! holds copies of its shards ([`source`]); the node at the other end applies what comes ([`sink`]). Roles change with
 //! the topology ([`roles`]), and [`handoff`] has what a primary asks of the council. All of these are state machines;
-//! the driver here runs them on one event loop of the node and does the input and output.
+//! the driver here runs on the first event loop, where it keeps the links up, sends copies and reads acknowledgements. Each
+//! loop [ships](shipper) its own writes, and the connections of other primaries are [spread](following) over all loops.
 //!
 //! Invariants: copies with the same epoch and offset have the same data, since effects are deterministic and applied in
 //! order; a replica follows only the highest epoch it has seen; an unfinished copy cannot become primary.
@@ -13,35 +14,45 @@ mod budgets;
 pub mod copying;
 mod feeding;
 mod flow;
+mod following;
 pub mod handoff;
+mod in_flight;
 mod pace;
 pub mod roles;
+mod shipper;
 pub mod sink;
 pub mod source;
 mod staging;
 mod window;
 pub mod wire;
 
-use std::{cell::RefCell, collections::BTreeMap, io, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    io,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use ringfort_cluster::{Member, NodeId, ShardChange, Version};
+use ringfort_cluster::{Member, NodeId, ShardChange, Topology, Version};
 use smallvec::SmallVec;
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{mpsc, watch},
     time::Instant,
 };
 
+pub use self::shipper::Shipper;
 use self::{
-    budgets::Grantor,
     handoff::Handoff,
     pace::Pace,
-    sink::{Received, Sink},
+    shipper::{Link, Sender},
     source::{Source, Stale},
 };
 use crate::{
     bus::{Bus, Purpose, Stream},
     node::Node,
-    runtime::{outgoing::Outgoing, tasks, ticks},
+    runtime::{lock::lock, outgoing::Outgoing, tasks, ticks},
     tls::Detached,
 };
 
@@ -69,7 +80,7 @@ const READS_AT_ONCE: usize = 32;
 /// The read buffer that all connections of an event loop share.
 type Buffer = Rc<RefCell<Vec<u8>>>;
 
-/// What replication is started with, on one of the node's event loops.
+/// What the driver is started with.
 pub struct Start {
     /// What all threads share.
     pub node: Arc<Node>,
@@ -77,10 +88,10 @@ pub struct Start {
     pub bus: Arc<Bus>,
     /// Announces new versions of the topology, once the node's shards have their roles.
     pub topology: watch::Receiver<Version>,
-    /// Woken when something was written to a log.
-    pub grown: Arc<Notify>,
-    /// Connections from primaries whose shards this node replicates, and from outlets that follow all of its own.
-    pub connections: mpsc::UnboundedReceiver<(Purpose, Detached)>,
+    /// The links, which all event loops send on.
+    pub shipper: Arc<Shipper>,
+    /// Connections from outlets that follow all shards of this node.
+    pub outlets: mpsc::UnboundedReceiver<Detached>,
     /// Takes requests to the council.
     pub ask: mpsc::UnboundedSender<Vec<ShardChange>>,
 }
@@ -88,49 +99,39 @@ pub struct Start {
 struct Driver {
     node: Arc<Node>,
     bus: Arc<Bus>,
+    shipper: Arc<Shipper>,
     ask: mpsc::UnboundedSender<Vec<ShardChange>>,
-    links: RefCell<BTreeMap<NodeId, Rc<Link>>>,
+    links: RefCell<BTreeMap<NodeId, Arc<Link>>>,
     /// The connections of outlets.
-    outlets: RefCell<Vec<Rc<Link>>>,
+    outlets: RefCell<Vec<Arc<Link>>>,
     handoff: RefCell<Handoff>,
     buffer: Buffer,
     pace: Rc<Pace>,
 }
 
-/// The connection to one node that holds copies of this node's shards, or to one outlet.
-struct Link {
-    to: Member,
-    source: RefCell<Option<Source>>,
-    /// Wakes the task: there is something to send, or to do.
-    wake: Notify,
-    over: std::cell::Cell<bool>,
-}
-
-/// Runs replication. Must be called within the runtime of an event loop.
-pub fn start(start: Start) {
-    let Start { node, bus, topology, grown, connections, ask } = start;
+/// Runs the part of replication that belongs to the current event loop: it follows the `primaries` that connect, and runs the
+/// `driver` if it is given one.
+pub fn start(node: &Arc<Node>, primaries: mpsc::UnboundedReceiver<Detached>, driver: Option<Start>) {
+    let (buffer, pace) = (buffer(), Rc::new(Pace::new(Arc::clone(node))));
+    tasks::local(
+        "followed",
+        following::accept(Arc::clone(node), Rc::clone(&buffer), Rc::clone(&pace), primaries),
+    );
+    let Some(Start { node, bus, topology, shipper, outlets: connections, ask }) = driver else { return };
     let (links, outlets, handoff) = Default::default();
-    let pace = Rc::new(Pace::new(Arc::clone(&node)));
-    let driver = Rc::new(Driver { node, bus, ask, links, outlets, handoff, buffer: buffer(), pace });
-    tasks::local("replication", Rc::clone(&driver).run(topology, grown));
-    tasks::local("followed", driver.accept(connections));
-}
-
-impl Link {
-    fn new(to: Member) -> Self {
-        let (source, wake, over) = (RefCell::default(), Notify::new(), false.into());
-        Self { to, source, wake, over }
-    }
+    let driver = Rc::new(Driver { node, bus, shipper, ask, links, outlets, handoff, buffer, pace });
+    tasks::local("replication", Rc::clone(&driver).run(topology));
+    tasks::local("outlets", driver.accept_outlets(connections));
 }
 
 impl Driver {
-    async fn run(self: Rc<Self>, mut topology: watch::Receiver<Version>, grown: Arc<Notify>) {
+    async fn run(self: Rc<Self>, mut topology: watch::Receiver<Version>) {
         let mut look = tokio::time::interval_at(ticks::next(LOOK), LOOK);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         self.sync();
         loop {
             tokio::select! {
-                () = grown.notified() => self.pump(),
+                () = self.shipper.deferred.notified() => self.pump(),
                 _ = look.tick() => {
                     self.pump();
                     self.free_idle_buffers();
@@ -152,36 +153,37 @@ impl Driver {
 
     /// Sends new records of the logs to the replicas, and behind them the reports that are due.
     fn pump(&self) {
-        let (links, outlets) = (self.links.borrow(), self.outlets.borrow());
-        let all = || links.values().chain(&*outlets);
-        let usages: SmallVec<[_; 8]> = all().map(|link| link.source.borrow().as_ref()?.usage_due()).collect();
-        let grown = self.node.store.grown.take();
-        for (link, usage) in all().zip(usages) {
-            if let Some(source) = &mut *link.source.borrow_mut() {
-                grown.iter().for_each(|shard| source.pump(*shard));
-                if let Some(usage) = usage.filter(|_| source.usage_due().is_some()) {
-                    source.report(usage);
-                }
-                if source.needs_turn() {
-                    link.wake.notify_one();
-                }
+        self.shipper.ship(self.handoff.borrow().is_sealing());
+    }
+
+    /// The replicas that have not answered for longer than a lease, although they had something to answer.
+    fn stalled(&self, topology: &Topology, now: u64) -> SmallVec<[Member; 2]> {
+        let lease = topology.settings.lease();
+        let is_stalled = |link: &&Arc<Link>| {
+            if link.with_source(|source| source.awaits_ack()) == Some(false) {
+                link.responded.store(now, Relaxed);
             }
-        }
+            // A node that has hung is declared dead before, which needs no request of its own.
+            Duration::from_nanos(now.saturating_sub(link.responded.load(Relaxed))) > lease + lease / 4
+        };
+        self.links.borrow().values().filter(is_stalled).map(|link| link.to).collect()
     }
 
     /// Frees the buffers of links that have nothing to send: they count for the node's memory limit.
     fn free_idle_buffers(&self) {
         for link in self.links.borrow().values() {
-            if let Some(source) = link.source.borrow_mut().as_mut().filter(|source| source.out.is_empty()) {
-                source.out = Outgoing::default();
-            }
+            link.with_source(|source| {
+                if source.out.is_empty() {
+                    source.out = Outgoing::default();
+                }
+            });
         }
     }
 
     /// Lets the windows of idle links expire.
     fn regulate(&self) {
         for link in self.links.borrow().values() {
-            link.source.borrow_mut().iter_mut().for_each(Source::regulate);
+            link.with_source(Source::regulate);
         }
         self.node.store.throttles.review(self.node.clock.boot());
     }
@@ -190,10 +192,15 @@ impl Driver {
     fn look(&self) {
         let topology = self.node.topology.load();
         let now = self.node.clock.boot();
-        let steps = self.handoff.borrow_mut().look(&self.node, &topology, now);
+        let stalled = self.stalled(&topology, now);
+        let steps = self.handoff.borrow_mut().look(&self.node, &topology, &stalled, now);
         if !steps.is_empty() {
             // The receiver lives as long as the node.
             let _ = self.ask.send(steps);
+        }
+        if self.handoff.borrow().is_sealing() {
+            // This requests the last acknowledgements.
+            self.pump();
         }
     }
 
@@ -210,43 +217,43 @@ impl Driver {
         links.retain(|node, link| {
             let stays = wanted.get(node) == Some(&link.to);
             if !stays {
-                link.over.set(true);
+                self.shipper.close(link);
+                link.is_over.store(true, Relaxed);
                 link.wake.notify_one();
             }
             stays
         });
         for (node, to) in wanted {
             links.entry(node).or_insert_with(|| {
-                let link = Rc::new(Link::new(to));
-                tasks::local("follower", Rc::clone(self).keep(Rc::clone(&link)));
+                let link = self.shipper.open(to);
+                tasks::local("follower", Rc::clone(self).keep(Arc::clone(&link)));
                 link
             });
         }
         for link in links.values().chain(&*self.outlets.borrow()) {
-            if let Some(source) = &mut *link.source.borrow_mut() {
-                source.sync(&topology);
+            if link.with_source(|source| source.sync(&topology)).is_some() {
                 link.wake.notify_one();
             }
         }
     }
 
     /// Keeps the connection to one node up for as long as it is wanted.
-    async fn keep(self: Rc<Self>, link: Rc<Link>) {
+    async fn keep(self: Rc<Self>, link: Arc<Link>) {
         let mut stale = Stale::new();
-        while !link.over.get() {
+        while !link.is_over.load(Relaxed) {
             let address =
                 self.node.topology.load().nodes.get(&link.to.node).map(|node| node.info.address.clone());
             if let Some(address) = address {
                 let attempt = self.bus.connect(link.to.node, &address, Purpose::Replication);
                 if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_LIMIT, attempt).await {
-                    let stream = Stream::new(stream);
+                    let stream = Arc::new(Stream::new(stream));
                     let source = Source::new(Arc::clone(&self.node), link.to, std::mem::take(&mut stale));
                     let ended = tokio::select! {
                         ended = self.send(&link, &stream, source, Vec::new()) => ended,
                         () = stream.lost(&self.bus, || Some(address.clone())) => Err(io::ErrorKind::TimedOut.into()),
                         () = stream.detour_ended(&self.bus, || Some(address.clone())) => Ok(()),
                     };
-                    stale = link.source.take().map(Source::end).unwrap_or_default();
+                    stale = link.disconnect();
                     if let Err(error) = ended {
                         tracing::debug!(to = %link.to, %error, "a replication link ended");
                     }
@@ -266,17 +273,17 @@ impl Driver {
     async fn send(
         &self,
         link: &Link,
-        stream: &Stream,
+        stream: &Arc<Stream>,
         mut source: Source,
         mut input: Vec<u8>,
     ) -> io::Result<()> {
         wire::put_hello(source.out.tail(), self.node.member());
-        *link.source.borrow_mut() = Some(source);
+        *lock(&link.sender) = Some(Sender { source, stream: Arc::downgrade(stream) });
         let mut greeted = false;
         let (mut copies, mut passed_over, mut sends_more) = (false, false, false);
         let mut rested = Instant::now();
-        while !link.over.get() {
-            let owes = link.source.borrow().as_ref().is_some_and(|source| !source.out.is_empty());
+        while !link.is_over.load(Relaxed) {
+            let owes = link.with_source(|source| !source.out.is_empty()) == Some(true);
             tokio::select! {
                 ready = stream.readable() => {
                     ready?;
@@ -288,8 +295,8 @@ impl Driver {
                 () = tokio::time::sleep_until(rested), if copies => {}
                 () = tokio::time::sleep(BUSY_PAUSE), if passed_over => {}
             }
-            let mut slot = link.source.borrow_mut();
-            let Some(source) = &mut *slot else { return Ok(()) };
+            let mut slot = lock(&link.sender);
+            let Some(Sender { source, .. }) = &mut *slot else { return Ok(()) };
             let topology = self.node.topology.load();
             let mut used = 0;
             let mut acks = false;
@@ -301,11 +308,14 @@ impl Driver {
                         if wire::knows_progress(&message) {
                             source.control_flow();
                         }
+                        if wire::acks_cumulatively(&message) {
+                            source.expect_cumulative_acks();
+                        }
                         source.sync(&topology);
                     }
                     Some(_) => return Err(io::Error::other("another incarnation of the node answers")),
                     None => {
-                        acks |= message.kind == wire::Kind::Ack;
+                        acks |= matches!(message.kind, wire::Kind::Ack | wire::Kind::Applied);
                         if !source.receive(&message, &topology) {
                             return Err(io::Error::other("an unexpected message from a replica"));
                         }
@@ -313,6 +323,9 @@ impl Driver {
                 }
             }
             take_off(&mut input, used);
+            if used > 0 {
+                link.responded.store(self.node.clock.boot(), Relaxed);
+            }
             let began = Instant::now();
             let has_rested = began >= rested;
             copies = greeted && source.go_on(&topology, has_rested);
@@ -321,6 +334,7 @@ impl Driver {
                 rested = self.pace.next_step(now, now - began).max(now + COPY_REST);
             }
             passed_over = source.has_passed_over();
+            source.request_ack(self.shipper.is_ack_awaited());
             source.flush(|bytes| stream.try_write(bytes))?;
             sends_more = source.can_send_more();
             let has_report = source.usage_due().is_some();
@@ -329,7 +343,7 @@ impl Driver {
                 self.pump();
             }
             if acks {
-                self.node.note_acks();
+                self.node.ack_signal.notify();
                 if self.handoff.borrow().is_sealing() {
                     self.look();
                 }
@@ -338,111 +352,10 @@ impl Driver {
         Ok(())
     }
 
-    async fn accept(self: Rc<Self>, mut connections: mpsc::UnboundedReceiver<(Purpose, Detached)>) {
-        while let Some((purpose, stream)) = connections.recv().await {
-            if purpose == Purpose::Outlet {
-                tasks::local("outlet", Rc::clone(&self).feed(stream));
-                continue;
-            }
-            let (node, buffer, pace) =
-                (Arc::clone(&self.node), Rc::clone(&self.buffer), Rc::clone(&self.pace));
-            tasks::local("following", async move {
-                if let Err(error) = follow(node, buffer, pace, stream).await {
-                    tracing::debug!(%error, "a primary's connection ended");
-                }
-            });
+    async fn accept_outlets(self: Rc<Self>, mut connections: mpsc::UnboundedReceiver<Detached>) {
+        while let Some(stream) = connections.recv().await {
+            tasks::local("outlet", Rc::clone(&self).feed(stream));
         }
-    }
-}
-
-/// Applies what a primary sends until its connection ends.
-async fn follow(node: Arc<Node>, buffer: Buffer, pace: Rc<Pace>, stream: Detached) -> io::Result<()> {
-    let stream = Stream::new(stream.attach()?);
-    let me = node.member();
-    let mut sink = Sink::new(Arc::clone(&node));
-    let (mut grantor, budget_due) = (None, Arc::new(Notify::new()));
-    wire::put_hello(sink.out.tail(), me);
-    let mut input = Vec::new();
-    // The next message is for a shard that is locked. Nothing more is read until the shard has taken it.
-    let mut is_held_up = false;
-    // The bytes that were read, and those that were reported, if the primary takes such reports.
-    let (mut bytes_read, mut bytes_reported) = (0, None);
-    // Time that went into copies since the last rest, and the end of the present one.
-    let (mut worked, mut rests_until) = (Duration::ZERO, None);
-    loop {
-        tokio::select! {
-            ready = stream.readable(), if !is_held_up && rests_until.is_none() => {
-                ready?;
-                let before = input.len();
-                read(&stream, &buffer, &mut input)?;
-                bytes_read += (input.len() - before) as u64;
-            }
-            ready = stream.writable(), if !sink.out.is_empty() => ready?,
-            () = tokio::time::sleep(BUSY_PAUSE), if is_held_up => {}
-            () = budget_due.notified() => {}
-            () = rest(rests_until), if rests_until.is_some() => rests_until = None,
-        }
-        is_held_up = false;
-        sink.begin();
-        let (mut used, mut looked_at) = (0, 0);
-        while rests_until.is_none()
-            && let Some((message, len)) = wire::split(&input[used..]).map_err(io::Error::other)?
-        {
-            if used >= looked_at {
-                looked_at = used + sink.look_ahead(&input[used..]);
-            }
-            let copied_from = (message.kind == wire::Kind::CopyRecords).then(Instant::now);
-            let received = match (message.kind, &grantor) {
-                (wire::Kind::Hello, None) if wire::hello(&message).is_some() => {
-                    bytes_reported = wire::knows_progress(&message).then_some(0);
-                    if wire::takes_budgets(&message) {
-                        let new = grantor.insert(Grantor::new(Arc::clone(&node), Arc::clone(&budget_due)));
-                        // The primary must have its quota before it hears of any shard.
-                        new.update(sink.out.tail());
-                    }
-                    Received::Taken
-                }
-                (wire::Kind::Usage, Some(grantor)) => {
-                    wire::usage(&message).map_or(Received::Nonsense, |usage| {
-                        grantor.receive(usage);
-                        Received::Taken
-                    })
-                }
-                _ => sink.receive(&message),
-            };
-            match received {
-                Received::Taken => used += len,
-                Received::Later => {
-                    is_held_up = true;
-                    break;
-                }
-                Received::Nonsense => return Err(io::Error::other("an unexpected message from a primary")),
-            }
-            worked += copied_from.map_or(Duration::ZERO, |from| from.elapsed());
-            if worked >= pace::STEP {
-                rests_until = Some(pace.next_step(Instant::now(), std::mem::take(&mut worked)));
-            }
-        }
-        take_off(&mut input, used);
-        sink.acknowledge();
-        sink.review_staged();
-        if let Some(reported) = bytes_reported.as_mut().filter(|reported| **reported < bytes_read) {
-            *reported = bytes_read;
-            wire::put_progress(sink.out.tail(), bytes_read);
-        }
-        if let Some(grantor) = &grantor {
-            grantor.update(sink.out.tail());
-        }
-        sink.out.send(|bytes| stream.try_write(bytes))?;
-        // A primary that never pauses would keep everything else on this loop waiting.
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Waits until then.
-async fn rest(until: Option<Instant>) {
-    if let Some(until) = until {
-        tokio::time::sleep_until(until).await;
     }
 }
 
@@ -530,9 +443,10 @@ mod tests {
             });
             let node = Arc::new(testing::node());
             let pace = Rc::new(Pace::new(Arc::clone(&node)));
-            let ended = follow(node, buffer(), pace, crate::env::net::StdStream::Real(replica).into())
-                .await
-                .unwrap_err();
+            let ended =
+                following::follow(node, buffer(), pace, crate::env::net::StdStream::Real(replica).into())
+                    .await
+                    .unwrap_err();
             assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof);
             assert!(turns.get() >= reads, "{} turns in {reads} reads", turns.get());
         });

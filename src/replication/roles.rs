@@ -28,7 +28,8 @@ pub fn adopt_some(
     let me = node.member();
     let limit = log_limit(node, topology);
     let rules = node.store.adopt_slot_rules(&topology.slot_rule, topology.version);
-    let mut locked = Vec::new();
+    node.store.acks.adopt(topology);
+    let (mut locked, now) = (Vec::new(), node.clock.boot());
     for id in shards {
         let agreed = topology.shard(id);
         let Some(mut shard) = node.store.try_lock(id) else {
@@ -39,10 +40,17 @@ pub fn adopt_some(
         let mut is_new = false;
         if agreed.primary == Some(me) {
             is_new = lead(node, &mut shard, agreed, topology.version);
-            shard.core.in_sync.adopt(agreed, |member| topology.is_alive(member));
         } else {
             follow(node, &mut shard, agreed, topology.version);
         }
+        let core = &mut shard.core;
+        let leads = matches!(core.role, Role::Primary | Role::Sealed) && core.epoch == agreed.epoch;
+        if leads {
+            core.acks.lead(topology, agreed, now);
+        } else {
+            core.acks.resign();
+        }
+        core.record_unreplicated(leads && topology.is_sync());
         debug_assert!(
             agreed.primary == Some(me) || !matches!(shard.core.role, Role::Primary | Role::Sealed),
             "only the member that the topology names leads a shard"
@@ -59,6 +67,7 @@ pub fn adopt_some(
             node.snapshots.loads.push(Load { shard, from, by: me });
         }
     }
+    node.ack_signal.notify();
     locked
 }
 
@@ -162,6 +171,8 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
     shard.core.epoch = agreed.epoch;
     shard.core.role = Role::Primary;
     shard.core.leads_since = version;
+    // Replicas may lack the end of the previous epoch, so reads depend on all of it.
+    shard.core.record_unreplicated(false);
     // Writes may come before the replicas have connected.
     for replica in agreed.in_sync.iter().filter(|member| member.node != node.id) {
         shard.core.log.add_reader(*replica, agreed.began_at());
@@ -227,6 +238,7 @@ fn seal_one(shard: &mut Shard, epoch: Epoch) -> LogPosition {
         // The lease of this node must have ended, or the leader would not ask.
         Role::Primary | Role::Sealed => {
             core.role = Role::Replica;
+            core.acks.resign();
             Some((core.epoch, core.log.end()))
         }
         Role::Replica if ringfort_cluster::host::mistake("hide_copy_from_failover") => None,

@@ -48,6 +48,9 @@ pub struct Sink {
     number: u64,
     /// How far the shards have come whose records were applied since the last acknowledgement; some of them more than once.
     applied: Vec<(ShardId, Epoch, Offset)>,
+    /// The number of log messages that were handled, and of those that were acknowledged, if the primary takes cumulative
+    /// acknowledgements.
+    counts: Option<(u64, u64)>,
     applier: Applier,
     scout: KeyFinder,
     /// Full syncs of shards whose old copy is kept. A primary sends one at a time.
@@ -64,10 +67,16 @@ impl Sink {
             out: Outgoing::default(),
             number,
             applied: Vec::new(),
+            counts: None,
             applier,
             scout: KeyFinder::default(),
             staged: BTreeMap::new(),
         }
+    }
+
+    /// Acknowledges log messages by their number from now on. Call it at the greeting, if the primary takes that.
+    pub fn count_messages(&mut self) {
+        self.counts = Some((0, 0));
     }
 
     /// Updates the time and the settings. Call it when messages have come.
@@ -101,6 +110,9 @@ impl Sink {
         }
         let node = Arc::clone(&self.node);
         let Some(mut shard) = node.store.try_lock(message.shard) else { return Received::Later };
+        if let Some((handled, _)) = self.counts.as_mut().filter(|_| message.kind == Kind::Records) {
+            *handled += 1;
+        }
         if message.epoch < shard.core.epoch.max(shard.core.refuses_below) {
             let epoch = shard.core.epoch.max(shard.core.refuses_below);
             self.say(Kind::Refuse, message.shard, epoch, Offset(0));
@@ -189,7 +201,9 @@ impl Sink {
                     self.deny(message.shard, message.epoch);
                 } else if self.applier.apply(node, shard, message.bytes) {
                     shard.core.log.append_records(message.bytes);
-                    self.note_applied(&shard.core);
+                    if self.counts.is_none() {
+                        self.note_applied(&shard.core);
+                    }
                 } else {
                     self.give_up(shard, message.epoch);
                 }
@@ -207,7 +221,9 @@ impl Sink {
             | Kind::Skip
             | Kind::Budget
             | Kind::Usage
-            | Kind::Progress => {
+            | Kind::Progress
+            | Kind::AckNow
+            | Kind::Applied => {
                 return Received::Nonsense;
             }
         }
@@ -239,8 +255,12 @@ impl Sink {
         }
     }
 
-    /// Acknowledges the records that were applied. Call it after each batch of messages.
+    /// Acknowledges the records that were applied.
     pub fn acknowledge(&mut self) {
+        if let Some((handled, acked)) = self.counts.as_mut().filter(|(handled, acked)| handled > acked) {
+            *acked = *handled;
+            wire::put_count(self.out.tail(), Kind::Applied, *handled);
+        }
         let mut applied = std::mem::take(&mut self.applied);
         applied.sort_unstable();
         for newest in applied.chunk_by(|one, next| one.0 == next.0).filter_map(<[_]>::last) {
@@ -263,6 +283,7 @@ impl Sink {
         // A primary that learns of a later epoch gives up its role.
         if matches!(core.role, Role::Primary | Role::Sealed) && epoch > core.epoch {
             core.role = Role::Replica;
+            core.acks.resign();
         }
         match core.role {
             Role::Replica => self.say(Kind::Have, core.id, core.epoch, core.log.end()),

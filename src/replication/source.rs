@@ -8,17 +8,19 @@
 //! replica's messages about that shard, and [`Source::go_on`] comes back to it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     io,
-    sync::{Arc, MutexGuard, atomic::Ordering},
+    sync::{Arc, MutexGuard},
 };
 
 use ringfort_cluster::{Epoch, Member, Offset, ShardId, Topology, Version};
+use rustc_hash::FxBuildHasher;
 
 use super::{
     budgets::Reporter,
     copying,
     flow::Flow,
+    in_flight::InFlight,
     wire::{self, HEAD, Kind, Message, put, put_pieces},
 };
 use crate::{
@@ -47,11 +49,13 @@ pub struct Source {
     is_mixed: bool,
     /// What is to be sent.
     pub out: Outgoing,
-    followers: BTreeMap<ShardId, Follower>,
+    followers: HashMap<ShardId, Follower, FxBuildHasher>,
+    /// The unacknowledged log messages, if the replica acknowledges cumulatively.
+    in_flight: Option<InFlight>,
     /// Shards with more to send: there was no room for it, or another thread had the shard locked.
     unfinished: BTreeSet<ShardId>,
-    /// What the replica has said of shards that were locked.
-    unheard: BTreeMap<ShardId, Unheard>,
+    /// For shards that were locked: what the replica has last said that it has, or that it refuses to follow.
+    unheard: BTreeMap<ShardId, (Kind, Epoch, Offset)>,
     /// Shards that still have notes about the replica which are out of date.
     stale: Stale,
     /// Whether a shard was passed over, because it was locked, since [`Source::go_on`] was last called.
@@ -75,15 +79,6 @@ pub struct Source {
 /// Shards that still have notes about a replica from an earlier connection, or from before the replica left the shard.
 pub type Stale = BTreeSet<ShardId>;
 
-/// What a replica has said of a shard that was locked. Only the newest message of each kind counts.
-#[derive(Debug, Default)]
-struct Unheard {
-    /// How far it has acknowledged the log of the epoch that it follows.
-    acked: Option<Offset>,
-    /// What the replica has of the shard, or that it refuses to follow it.
-    state: Option<(Kind, Epoch, Offset)>,
-}
-
 /// How the other node follows one shard.
 #[derive(Clone, Copy, Debug)]
 struct Follower {
@@ -93,6 +88,9 @@ struct Follower {
     state: State,
     /// The offset up to which the log was sent.
     sent: Offset,
+    /// A cumulative acknowledgement counts only for log messages from this number on. The replica may have skipped earlier
+    /// ones.
+    counts_from: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +114,7 @@ impl Source {
             is_mixed: false,
             out,
             followers,
+            in_flight: None,
             unfinished,
             unheard,
             stale,
@@ -142,7 +141,7 @@ impl Source {
 
     /// Whether there is something to send, or for [`Source::go_on`] to do.
     pub fn needs_turn(&self) -> bool {
-        !self.out.is_empty() || self.passed_over || self.has_backlog
+        !self.out.is_empty() || self.passed_over || self.has_backlog || self.is_behind()
     }
 
     /// Turns flow control on. Call it when the replica has said that it reports its progress. Outlets never slow writers.
@@ -151,6 +150,31 @@ impl Source {
             self.flow = Some(Flow::new(Arc::clone(&self.node), self.to));
             self.regulate();
         }
+    }
+
+    /// Turns cumulative acknowledgements on. Call it before [`Source::sync`] if the replica has offered them.
+    pub fn expect_cumulative_acks(&mut self) {
+        if !self.follows_all {
+            self.in_flight = Some(InFlight::default());
+        }
+    }
+
+    /// Asks the replica to acknowledge without delay, if somebody waits for that or the window is filling up. Call it after
+    /// records were put on the link.
+    pub fn request_ack(&mut self, is_awaited: bool) {
+        let bytes = if is_awaited { 0 } else { self.flow.as_ref().map_or(0, Flow::unreported_bytes) };
+        if self.in_flight.as_mut().is_some_and(|in_flight| in_flight.poll_request(bytes)) {
+            wire::put_count(self.out.tail(), Kind::AckNow, 0);
+        }
+    }
+
+    /// Whether records were sent that the replica has not acknowledged.
+    pub fn awaits_ack(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|in_flight| !in_flight.is_empty())
+    }
+
+    fn next_message(&self) -> u64 {
+        self.in_flight.as_ref().map_or(0, InFlight::next)
     }
 
     /// Brings flow control up to date with what was put on the link.
@@ -198,7 +222,11 @@ impl Source {
     }
 
     fn ask(&mut self, id: ShardId, epoch: Epoch, version: Version) {
-        self.followers.insert(id, Follower { epoch, asked: version, state: State::Asked, sent: Offset(0) });
+        let counts_from = self.next_message();
+        self.followers.insert(
+            id,
+            Follower { epoch, asked: version, state: State::Asked, sent: Offset(0), counts_from },
+        );
         self.say(Kind::Ask, id, epoch, Offset(0), &version.0.to_le_bytes());
     }
 
@@ -212,6 +240,7 @@ impl Source {
     /// Ends a copy of the shard, and removes the shard's notes about the replica.
     fn reset(&mut self, id: ShardId) {
         self.copying.take_if(|copying| *copying == id);
+        self.node.store.acks.of(id).forget(self.to);
         self.stale.insert(id);
         forget(&self.node, self.to, &mut self.stale);
         self.passed_over |= !self.stale.is_empty();
@@ -220,6 +249,7 @@ impl Source {
     /// Ends the connection, and removes the notes that its shards have about the replica. Returns the shards that were
     /// locked and still have them.
     pub fn end(mut self) -> Stale {
+        self.followers.keys().for_each(|id| self.node.store.acks.of(*id).forget(self.to));
         self.stale.extend(self.followers.keys());
         forget(&self.node, self.to, &mut self.stale);
         self.stale
@@ -236,29 +266,48 @@ impl Source {
         if message.kind == Kind::Progress {
             return self.flow.as_mut().is_some_and(|flow| flow.receive(message.offset.0));
         }
-        let Some(follower) = self.followers.get(&message.shard) else { return true };
+        if message.kind == Kind::Applied {
+            return self.receive_cumulative_ack(message.offset.0);
+        }
+        let next_message = self.next_message();
+        let Some(follower) = self.followers.get_mut(&message.shard) else { return true };
         let (id, offset) = (message.shard, message.offset);
         match message.kind {
-            Kind::Ack if message.epoch == follower.epoch => {
-                // As a rule, nothing else is to be done first.
-                if follower.state == State::Following
-                    && self.unheard.is_empty()
-                    && self.stale.is_empty()
-                    && let Some(mut shard) = self.node.store.try_lock(id)
+            Kind::Ack => {
+                // Before the replica follows, it can only have meant an older copy. An offset that was never sent belongs to
+                // another history, and must not confirm later writes.
+                if message.epoch == follower.epoch
+                    && follower.state == State::Following
+                    && offset <= follower.sent
                 {
-                    note_ack(&mut shard, self.to, offset);
-                    return true;
+                    self.node.store.acks.of(id).note(self.to, follower.epoch, offset);
                 }
-                let unheard = self.unheard.entry(id).or_default();
-                unheard.acked = unheard.acked.max(Some(offset));
             }
-            Kind::Ack => return true,
             Kind::Have | Kind::HaveNothing | Kind::Refuse | Kind::Skip => {
-                self.unheard.entry(id).or_default().state = Some((message.kind, message.epoch, offset));
+                if matches!(message.kind, Kind::HaveNothing | Kind::Refuse) {
+                    follower.counts_from = next_message;
+                }
+                self.unheard.insert(id, (message.kind, message.epoch, offset));
+                self.hear(id, topology);
             }
             _ => return false,
         }
-        self.hear(id, topology);
+        true
+    }
+
+    /// Handles the news that the replica has handled `count` log messages. Returns `false` if that is impossible.
+    fn receive_cumulative_ack(&mut self, count: u64) -> bool {
+        let Some(in_flight) = self.in_flight.as_mut().filter(|in_flight| in_flight.is_possible(count)) else {
+            return false;
+        };
+        while let Some(sent) = in_flight.poll_acked(count) {
+            if let Some(follower) = self.followers.get(&sent.shard)
+                && follower.state == State::Following
+                && sent.number >= follower.counts_from
+            {
+                self.node.store.acks.of(sent.shard).note(self.to, follower.epoch, sent.end);
+            }
+        }
         true
     }
 
@@ -267,12 +316,7 @@ impl Source {
         let Some(Follower { epoch, state, .. }) = self.followers.get(&id).copied() else { return };
         let node = Arc::clone(&self.node);
         let Some(mut shard) = self.lock(&node, id) else { return };
-        let Unheard { acked, state: said } = self.unheard.remove(&id).unwrap_or_default();
-        // Before the replica follows, it can only have meant an older copy.
-        if let Some(offset) = acked.filter(|_| state == State::Following) {
-            note_ack(&mut shard, self.to, offset);
-        }
-        match said {
+        match self.unheard.remove(&id) {
             Some((Kind::Have, theirs, offset)) if state == State::Asked => {
                 let continues = topology.shard(id).continues(theirs, offset);
                 if continues && shard.core.log.can_read_from(offset) {
@@ -340,8 +384,9 @@ impl Source {
 
     /// Copies a shard, now or after the one that is being copied.
     fn copy(&mut self, id: ShardId) {
+        let next_message = self.next_message();
         let Some(follower) = self.followers.get_mut(&id) else { return };
-        follower.state = State::Queued;
+        (follower.state, follower.counts_from) = (State::Queued, next_message);
         self.unfinished.insert(id);
         // What the replica has acknowledged of an earlier copy says nothing about this one.
         self.reset(id);
@@ -350,11 +395,15 @@ impl Source {
         }
     }
 
-    /// Begins the copy of a queued shard, unless the shard is locked or does not have its role yet.
+    /// Begins the copy of a queued shard, unless the shard is locked or does not have its role yet. In `sync` mode, the
+    /// replica first leaves the in-sync set, because it may drop its old copy.
     fn begin_copy(&mut self, id: ShardId) {
         assert!(self.copying.is_none(), "one shard is copied at a time");
         let (node, follower) = (Arc::clone(&self.node), self.followers[&id]);
         assert_eq!(follower.state, State::Queued);
+        if node.store.acks.is_sync() && node.store.acks.of(id).awaited().contains(&self.to) {
+            return;
+        }
         let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, follower.epoch)) else {
             return;
         };
@@ -418,6 +467,9 @@ impl Source {
             drop(pieces);
             sent = Offset(sent.0 + len as u64);
             assert!(len > 0 && sent <= end, "records are sent in order, and only from the log");
+            if let Some(in_flight) = &mut self.in_flight {
+                in_flight.push(id, sent, len as u64);
+            }
             if let Some(flow) = &mut self.flow {
                 // A replica that has stalled regains its protection as soon as it takes records again.
                 shard.core.log.add_reader(self.to, sent);
@@ -611,34 +663,14 @@ pub fn forget(node: &Node, to: Member, stale: &mut Stale) {
 
 fn clean(shard: &mut Shard, to: Member) {
     shard.core.copies.0.retain(|copy| copy.to != to);
-    shard.core.acked.retain(|acked| acked.0 != to);
     shard.core.log.remove_reader(to);
     shard.core.detach_quota(to);
     shard.core.detach_throttle(to);
 }
 
-fn note_ack(shard: &mut Shard, to: Member, offset: Offset) {
-    // An offset beyond the log belongs to another history, and must not confirm later writes.
-    if offset > shard.core.log.end() {
-        return;
-    }
-    match shard.core.acked.iter_mut().find(|acked| acked.0 == to) {
-        Some(acked) => acked.1 = acked.1.max(offset),
-        None => shard.core.acked.push((to, offset)),
-    }
-}
-
 /// Whether this node is the shard's primary in this epoch, so that replicas follow its log.
 fn leads(shard: &Shard, epoch: Epoch) -> bool {
     matches!(shard.core.role, Role::Primary | Role::Sealed) && shard.core.epoch == epoch
-}
-
-impl Node {
-    /// Counts an acknowledgement, and wakes requests that wait for one.
-    pub fn note_acks(&self) {
-        self.acks.fetch_add(1, Ordering::Release);
-        self.acked.notify_waiters();
-    }
 }
 
 #[cfg(test)]
@@ -695,24 +727,44 @@ mod tests {
         tell(&mut source, &topology, Kind::Have, end);
         tell(&mut source, &topology, Kind::Ack, end);
         assert_eq!(said(&mut source), [Kind::Follow]);
-        assert_eq!(node.store.lock(SHARD).core.acked, [(source.to, end)]);
+        assert_eq!(node.store.acks.of(SHARD).of(source.to), Some(end));
         source.sync(&topology);
         assert_eq!(said(&mut source), [], "nothing has changed");
         place(&mut topology, Vec::new());
         place(&mut topology, vec![source.to]);
         source.sync(&topology);
         assert_eq!(said(&mut source), [Kind::Ask]);
-        assert_eq!(node.store.lock(SHARD).core.acked, []);
+        assert_eq!(node.store.acks.of(SHARD).of(source.to), None);
+    }
+
+    #[test]
+    fn a_cumulative_acknowledgement_does_not_count_for_records_that_were_denied() {
+        for is_denied in [false, true] {
+            let (node, topology, mut source) = asked();
+            source.expect_cumulative_acks();
+            tell(&mut source, &topology, Kind::Have, Offset(0));
+            node.store.lock(SHARD).core.log_note([&b"PING"[..]].into_iter());
+            source.pump(SHARD);
+            source.request_ack(true);
+            assert_eq!(said(&mut source), [Kind::Follow, Kind::Records, Kind::AckNow]);
+            // While the shard is locked, the denial cannot start a full sync.
+            let shard = node.store.lock(SHARD);
+            if is_denied {
+                tell(&mut source, &topology, Kind::HaveNothing, Offset(0));
+            }
+            tell(&mut source, &topology, Kind::Applied, Offset(1));
+            assert_eq!(shard.core.acks.of(source.to), (!is_denied).then(|| shard.core.log.end()));
+        }
     }
 
     #[test]
     fn what_comes_late_about_an_older_copy_does_not_count() {
         let (node, topology, mut source) = asked();
         tell(&mut source, &topology, Kind::Ack, Offset(70));
-        assert_eq!(node.store.lock(SHARD).core.acked, []);
+        assert_eq!(node.store.acks.of(SHARD).of(source.to), None);
         tell(&mut source, &topology, Kind::HaveNothing, Offset(0));
         tell(&mut source, &topology, Kind::Ack, Offset(70));
         assert_eq!(said(&mut source), [Kind::Copy]);
-        assert_eq!(node.store.lock(SHARD).core.acked, []);
+        assert_eq!(node.store.acks.of(SHARD).of(source.to), None);
     }
 }

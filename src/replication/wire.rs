@@ -23,6 +23,9 @@ const TAKES_BUDGETS: u8 = 1;
 /// Another such flag: the sender takes and sends reports of [progress](Kind::Progress).
 const KNOWS_PROGRESS: u8 = 2;
 
+/// Another such flag: the sender takes [`Kind::AckNow`] and [`Kind::Applied`].
+const ACKS_CUMULATIVELY: u8 = 4;
+
 /// A message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message<'a> {
@@ -73,11 +76,17 @@ pub enum Kind {
     Usage = 14,
     /// Replica: I have read this many bytes of the connection, given as the offset.
     Progress = 15,
+    /// Primary: somebody waits for the records so far. Without this request, a replica may delay [`Kind::Applied`] and
+    /// [`Kind::Progress`].
+    AckNow = 16,
+    /// Replica: I have handled this many [`Kind::Records`] of the connection, given as the offset. I have applied all of
+    /// them, except for shards that I have denied or refused before this message.
+    Applied = 17,
 }
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        const ALL: [Kind; 15] = [
+        const ALL: [Kind; 17] = [
             Kind::Hello,
             Kind::Ask,
             Kind::Have,
@@ -93,8 +102,10 @@ impl Kind {
             Kind::Budget,
             Kind::Usage,
             Kind::Progress,
+            Kind::AckNow,
+            Kind::Applied,
         ];
-        ALL.into_iter().find(|kind| *kind as u8 == code)
+        ALL.get(usize::from(code).checked_sub(1)?).copied()
     }
 }
 
@@ -119,7 +130,11 @@ pub fn put_hello(out: &mut Vec<u8>, member: Member) {
     put_general(
         out,
         Kind::Hello,
-        &[&member.node.0, &member.incarnation.0.to_le_bytes(), &[TAKES_BUDGETS | KNOWS_PROGRESS]],
+        &[
+            &member.node.0,
+            &member.incarnation.0.to_le_bytes(),
+            &[TAKES_BUDGETS | KNOWS_PROGRESS | ACKS_CUMULATIVELY],
+        ],
     );
 }
 
@@ -142,18 +157,19 @@ pub fn knows_progress(hello: &Message<'_>) -> bool {
     hello.bytes.get(20 + 8).is_some_and(|flags| flags & KNOWS_PROGRESS != 0)
 }
 
+/// Whether the sender of this greeting takes and sends cumulative acknowledgements.
+pub fn acks_cumulatively(hello: &Message<'_>) -> bool {
+    hello.bytes.get(20 + 8).is_some_and(|flags| flags & ACKS_CUMULATIVELY != 0)
+}
+
 /// Appends a report that `received` bytes of the connection were read.
 pub fn put_progress(out: &mut Vec<u8>, received: u64) {
-    put(
-        out,
-        &Message {
-            kind: Kind::Progress,
-            shard: ShardId(0),
-            epoch: Epoch(0),
-            offset: Offset(received),
-            bytes: &[],
-        },
-    );
+    put_count(out, Kind::Progress, received);
+}
+
+/// Appends a message about the whole connection that carries one number.
+pub fn put_count(out: &mut Vec<u8>, kind: Kind, count: u64) {
+    put(out, &Message { kind, shard: ShardId(0), epoch: Epoch(0), offset: Offset(count), bytes: &[] });
 }
 
 /// Appends a budget.

@@ -12,6 +12,7 @@
 //! | [`transactions`] | coordinator, participant, key locks, recovery |
 //! | [`scripts`] | where a script runs; the script cache and libraries |
 //! | [`blocking`] | clients that wait for data or for replicas |
+//! | [`gate`] | output that waits for acknowledgements of replicas |
 //! | [`scatter`] | commands that are split among nodes, and not atomic |
 //! | [`copies`] | commands that run on fetched values |
 //! | [`compat`] | what may be used beside nodes of an earlier release |
@@ -27,6 +28,7 @@ mod compat;
 mod copies;
 mod execution;
 mod forwarding;
+mod gate;
 mod meter;
 mod outbox;
 mod request;
@@ -49,6 +51,7 @@ use self::{
     copies::Copies,
     execution::{Deferred, Execution},
     forwarding::{Callers, Fence},
+    gate::Gate,
     meter::Meter,
     outbox::Outbox,
     request::OwnedRequest,
@@ -61,7 +64,8 @@ pub use self::{
     blocking::{WaitFor, WatermarkSet},
     execution::{Batch, Executed, Seen, is_walk, workers},
     forwarding::{Flush, Links, PeerLink, Publisher, frame, frame::LogPositions, reports_stalled},
-    outbox::{Completion, Output, PeerCompletion, Wakeups},
+    gate::{Need, ReplyRun},
+    outbox::{Completion, Output, PeerCompletion, Stage, Wakeups},
     request::{ReplySlot, ReplyTo, Request},
     routing::{PendingId, Place},
     scatter::slot_rule,
@@ -128,6 +132,7 @@ pub struct Router {
     lines: Lines,
     watermarks: Watermarks,
 
+    gate: Gate,
     transactions: Transactions,
     scripts: Scripts,
     copies: Copies,
@@ -157,6 +162,7 @@ impl Router {
             waiters: ReadyQueue::default(),
             lines: Lines::default(),
             watermarks: Watermarks::default(),
+            gate: Gate::default(),
             transactions: Transactions::default(),
             scripts: Scripts::default(),
             copies: Copies::default(),
@@ -190,6 +196,7 @@ impl Router {
         self.publish_stats();
         self.close_departed_links();
         self.maintain_links();
+        self.review_gate();
         self.settle_transactions();
         self.retry_timed();
         self.advance_all_lines();
@@ -203,9 +210,8 @@ impl Router {
         }
     }
 
-    /// Retries the requests that wait for a shard, a key or a replica. See [`Wakeups::retry`].
+    /// Retries the requests that wait for a shard or a key. See [`Wakeups::retry`].
     pub fn handle_retry(&mut self) {
         self.retry_held();
-        self.check_replica_waits();
     }
 }

@@ -44,6 +44,26 @@ pub struct Completion {
     pub asked: Option<Vec<Vec<u8>>>,
     /// The duration in microseconds and the truncated arguments, if the request ran over several turns and was slow.
     pub slow: Option<(u64, Vec<Vec<u8>>)>,
+    /// What is left to do for the session.
+    pub stage: Stage,
+}
+
+/// How far a reply has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The request is answered as the replication mode requires.
+    Answered,
+    /// It has also waited for what a client with synchronous writes needs.
+    Synced,
+    /// It is a run of such replies, which the session has counted already.
+    Counted,
+}
+
+impl Completion {
+    /// A reply that is not logged.
+    pub fn new(conn: ConnKey, reply_slot: ReplySlot, reply: Vec<u8>, written: LogPositions) -> Self {
+        Self { conn, reply_slot, reply, written, asked: None, slow: None, stage: Stage::Answered }
+    }
 }
 
 /// A frame for a peer whose request was not answered at once.
@@ -58,8 +78,11 @@ pub struct PeerCompletion {
 /// The background jobs of the event loop that have work.
 #[derive(Clone, Copy, Debug)]
 pub struct Wakeups {
-    /// Requests wait for a shard, a key or a replica: call [`Router::handle_retry`] soon.
+    /// Requests wait for a shard or a key: call [`Router::handle_retry`] soon.
     pub retry: bool,
+    /// Output has begun to wait for replicas: call [`Router::handle_acks`] for each acknowledgement, as long as
+    /// [`Router::awaits_acks`].
+    pub await_acks: bool,
     /// Memory is above the limit: call [`Router::evict_some`].
     pub evict: bool,
     /// Tasks have yielded: call [`Router::resume_yielded`].
@@ -106,7 +129,12 @@ impl Router {
     /// Which background jobs have work.
     #[inline]
     pub fn poll_wakeups(&mut self) -> Wakeups {
+        let interest = self.gate.poll_interest();
+        if let Some(waits) = interest {
+            self.node.ack_signal.set_waiting(waits);
+        }
         Wakeups {
+            await_acks: interest == Some(true),
             retry: self.has_waiting(),
             evict: self.execution.is_over_limit(),
             resume: self.has_yielded(),

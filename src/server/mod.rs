@@ -32,7 +32,7 @@ use ringfort_cluster::{
     lease::{agent::Agent, clocks::Clocks},
     refusals::Refusals,
 };
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 pub use self::listeners::Bind;
 use self::{
@@ -295,7 +295,9 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let council = joining::enter(&options, way, &directory, &info, &*clock).await?;
 
     let (to_loops, peers): (Vec<_>, Vec<_>) = (0..options.threads).map(|_| mpsc::unbounded_channel()).unzip();
-    let (to_replication, followed) = mpsc::unbounded_channel();
+    let (to_followers, primaries): (Vec<_>, Vec<_>) =
+        (0..options.threads).map(|_| mpsc::unbounded_channel()).unzip();
+    let (to_outlets, outlets) = mpsc::unbounded_channel();
     // The council needs this node's answers before the node has a topology, and so before it has shards.
     let shards = Arc::new(OnceLock::new());
     let served = control::bus::Served {
@@ -305,7 +307,8 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
         council: Arc::clone(&council),
         has_password: !options.settings.requirepass.is_empty(),
         to_loops,
-        to_replication,
+        to_followers,
+        to_outlets,
     };
     for listener in bus_listeners {
         tasks::control("bus", control::bus::serve(served.clone(), listener));
@@ -383,7 +386,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
         scripts: Default::default(),
         libraries,
         snapshots: Snapshots::new(options.data_dir.join("snapshots")),
-        acks: Default::default(),
+        ack_signal: Default::default(),
         acked: Default::default(),
         source: Default::default(),
     });
@@ -428,23 +431,23 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let (retired, mut all_retired) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared::new(options.threads));
     let (running, mut all_ended) = mpsc::channel::<()>(1);
-    let grown = Arc::new(Notify::new());
-    let mut followed = Some(followed);
+    let shipper = Arc::new(replication::Shipper::new(Arc::clone(&node)));
+    let mut outlets = Some(outlets);
     let (to_greeted, greeted) = handshakes::ways(options.threads);
     for (index, listeners) in listeners.tls.into_iter().enumerate() {
         let start = handshakes::Start { identity: Arc::clone(&identity), phase: phases.clone() };
         let loops = to_greeted.clone();
         tasks::thread(&format!("tls-{index}"), move || handshakes::run(start, listeners, loops))?;
     }
-    for (index, ((peers, greeted), listeners)) in
-        peers.into_iter().zip(greeted).zip(listeners.clients).enumerate()
+    for (index, (((peers, primaries), greeted), listeners)) in
+        peers.into_iter().zip(primaries).zip(greeted).zip(listeners.clients).enumerate()
     {
-        let beside = followed.take().map(|connections| replication::Start {
+        let beside = outlets.take().map(|outlets| replication::Start {
             node: Arc::clone(&node),
             bus: Arc::clone(&bus),
             topology: told.clone(),
-            grown: Arc::clone(&grown),
-            connections,
+            shipper: Arc::clone(&shipper),
+            outlets,
             ask: ask.clone(),
         });
         let start = net::Start {
@@ -454,7 +457,8 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
             bus: Arc::clone(&bus),
             topology: told.clone(),
             peers,
-            replication: Arc::clone(&grown),
+            primaries,
+            shipper: Arc::clone(&shipper),
             control: to_commands.clone(),
             beats: Arc::clone(&beats),
             index,
@@ -549,6 +553,7 @@ fn settings(options: &Options, cluster: &Settings, maxclients: usize) -> config:
         threads: options.threads,
         shards: cluster.shards,
         replicas: cluster.replicas,
+        durability: cluster.durability,
         lease_ms: cluster.lease_ms,
         maxclients,
         ..options.settings.clone()

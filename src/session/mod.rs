@@ -10,6 +10,7 @@ mod footprint;
 mod order;
 mod output;
 mod queue;
+mod replicas;
 mod script_group;
 mod scripts;
 mod short;
@@ -39,7 +40,7 @@ use crate::{
         session::{Later, SessionHandler},
     },
     router::{
-        Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen,
+        Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen, Stage,
         TraceLevel, WaitFor, is_walk,
     },
     store::Key,
@@ -177,6 +178,8 @@ impl Session {
         let mut slice = TimeSlice::begin(router);
         // Whether commands may take the short path; to be found out again after each that did not.
         let mut may_be_short = None;
+        // The replies of the short path that wait for replicas.
+        let mut run = None;
         while used < input.len() && self.may_go_on() {
             let rest = &input[used..];
             if (slice.is_over(router) && rest.len() <= REST_LIMIT) || self.output.is_full() {
@@ -191,17 +194,28 @@ impl Session {
                 Some(seen) => {
                     self.recent = seen.command;
                     let may_be_short = may_be_short.get_or_insert_with(|| self.may_be_short(router));
-                    if *may_be_short && self.run_short(&seen, router) {
+                    if *may_be_short && self.run_short(&seen, &mut run, router) {
                         used += seen.len;
                         continue;
                     }
+                    if let Some(run) = run.take() {
+                        self.hold_run(run, router);
+                    }
                     self.command(&seen, router).then_some(seen.len)
                 }
-                None => self.receive_odd(rest, router),
+                None => {
+                    if let Some(run) = run.take() {
+                        self.hold_run(run, router);
+                    }
+                    self.receive_odd(rest, router)
+                }
             };
             let Some(len) = len else { break };
             used += len;
             may_be_short = None;
+        }
+        if let Some(run) = run {
+            self.hold_run(run, router);
         }
         router.return_batch(batch);
         self.start_group(router);
@@ -400,12 +414,14 @@ impl Session {
 
     /// A reply from elsewhere is there.
     pub fn complete(&mut self, completion: Completion, router: &mut Router) {
+        let Some(completion) = self.after_replication(completion, router) else { return };
         let Some(completion) = self.after_invalidations(completion, router) else { return };
-        let Completion { reply_slot, reply, written, asked, slow, .. } = completion;
+        let Completion { reply_slot, reply, written, asked, slow, stage, .. } = completion;
         self.backlog.note_reply();
         self.writes.note(&written);
         let Some(reply) = self.whole_reply(reply_slot, reply, router) else { return };
-        let (bytes, error) = (reply.len() as u64, is_error(&reply).then(|| reply.clone()));
+        let (bytes, error) =
+            (reply.len() as u64, (is_error(&reply) && stage != Stage::Counted).then(|| reply.clone()));
         if let Some(error) = &error {
             self.writes.note_error(error);
         }
@@ -628,6 +644,9 @@ impl Session {
         if router.stops_writes() && (command.may_write() || command.name == "ping") {
             return Err(NOT_SAVED);
         }
+        if self.lacks_replicas(command, router) {
+            return Err(CommandError::NoReplicas);
+        }
         Ok(command)
     }
 
@@ -763,9 +782,15 @@ impl Session {
         let is_deferred = self.must_defer(position, &keys, router);
         if place == Place::Here && interest.is_none() && !is_deferred {
             let out = self.output.tail();
+            let mark = out.mark();
             match router.execute(&request, &keys, None, out) {
                 Executed::Done(written) => {
-                    self.writes.note(&written);
+                    match self.need_of(command, &written, router) {
+                        Some(need) => {
+                            self.hold_reply(command, position, discard, mark, written, need, router)
+                        }
+                        None => self.writes.note(&written),
+                    }
                     return false;
                 }
                 Executed::NotServing => place = Place::Wait,

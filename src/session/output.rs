@@ -254,6 +254,14 @@ impl Output {
         ReplySlot(self.first + self.waiting.len() as u64 - 1)
     }
 
+    /// The command whose reply a slot is for.
+    pub(super) fn command_of(&self, reply_slot: ReplySlot) -> Option<&'static Command> {
+        match self.waiting.get(usize::try_from(reply_slot.0.checked_sub(self.first)?).ok()?)? {
+            Part::ReplySlot { command, .. } => Some(command),
+            Part::Reply(_) => None,
+        }
+    }
+
     /// Fills a reply slot, if it is there still. The replies that it held back can be sent then. Returns the command that it
     /// was for.
     pub fn fill(&mut self, reply_slot: ReplySlot, reply: Vec<u8>) -> Option<&'static Command> {

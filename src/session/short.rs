@@ -8,7 +8,7 @@ use super::Session;
 use crate::{
     clients::Replies,
     commands::{Command, access},
-    router::{Router, Seen},
+    router::{ReplyRun, Router, Seen},
 };
 
 impl Session {
@@ -20,6 +20,7 @@ impl Session {
             && !self.is_queueing()
             && self.backlog.is_empty()
             && self.group.is_none()
+            && (!client.syncs_writes() || router.topology().can_replicate())
             && router.allows_short_path()
     }
 
@@ -29,8 +30,13 @@ impl Session {
         access::may_use_one(&self.client.user, command, seen.args, key, self.client.db, &mut self.allowed_by)
     }
 
-    /// Runs a command if it is one for the short path.
-    pub(super) fn run_short(&mut self, seen: &Seen<'_>, router: &mut Router) -> bool {
+    /// Runs a command if it is one for the short path. If its reply has to wait for replicas, adds it to `run`.
+    pub(super) fn run_short(
+        &mut self,
+        seen: &Seen<'_>,
+        run: &mut Option<ReplyRun>,
+        router: &mut Router,
+    ) -> bool {
         let Some(command) = seen.command else { return false };
         if self.client.is_limited && !self.may_run_short(command, seen) {
             return false;
@@ -44,6 +50,9 @@ impl Session {
         let Some(written) = router.execute_short(self.key, seen, db, silent, out) else { return false };
         self.last = Some(command);
         self.writes.note(&written);
+        if let Some(need) = self.need_of(command, &written, router) {
+            self.add_to_run(run, mark, written[0], need);
+        }
         self.account(command, seen, mark, false, router);
         true
     }

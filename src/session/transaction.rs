@@ -278,7 +278,10 @@ impl Session {
         let mut apart = Reply::new(view.resp);
         let out = if is_all { self.output.tail() } else { &mut apart };
         let mark = out.mark();
-        if let Some(written) = router.execute_transaction(self.key, &view, &conditions, calls(), out) {
+        let replies_at_once = !router.is_sync() && !self.client.syncs_writes();
+        if replies_at_once
+            && let Some(written) = router.execute_transaction(self.key, &view, &conditions, calls(), out)
+        {
             self.writes.note(&written);
             if !is_all {
                 self.answer(command, Awaited::Replies(queue, interest), apart.into_bytes(), discard, router);
@@ -323,6 +326,11 @@ impl Session {
         if place == Place::Here {
             let mut reply = Reply::new(request.resp);
             match router.execute(&request, &keys, None, &mut reply) {
+                Executed::Done(written) if let Some(need) = self.need_of(asks, &written, router) => {
+                    let reply_to = self.await_reply(command, awaited, discard, reply.bytes.len());
+                    router.hold_reply(reply_to, reply.into_bytes(), written, need);
+                    return false;
+                }
                 Executed::Done(written) => {
                     self.writes.note(&written);
                     self.answer(command, awaited, reply.into_bytes(), discard, router);
@@ -331,11 +339,23 @@ impl Session {
                 Executed::NotServing | Executed::Waits => place = Place::Wait,
             }
         }
-        let reply_slot = self.output.reserve_slot(discard, command, args.capacity());
+        let reply_to = self.await_reply(command, awaited, discard, args.capacity());
+        router.handle_request(reply_to, request, &keys, place);
+        matches!(place, Place::Peer(_))
+    }
+
+    /// Blocks the connection on a reply for which the router holds `bytes`.
+    fn await_reply(
+        &mut self,
+        command: &'static Command,
+        awaited: Awaited,
+        discard: bool,
+        bytes: usize,
+    ) -> ReplyTo {
+        let reply_slot = self.output.reserve_slot(discard, command, bytes);
         self.blocked_on = Some(reply_slot);
         self.transactions.0.get_or_insert_default().awaited = Some(awaited);
-        router.handle_request(ReplyTo::Client { conn: self.key, reply_slot }, request, &keys, place);
-        matches!(place, Place::Peer(_))
+        ReplyTo::Client { conn: self.key, reply_slot }
     }
 
     /// Makes the reply of `command` from a reply that this node has produced at once.

@@ -37,6 +37,7 @@ use super::{
     shard::{Core, Place, Role, SPOT, Shard},
     trash::Dropped,
     undo::{Journal, Large, Tracked, track},
+    unreplicated::Scope,
     value::{Encoding, INLINE_STRING, Kind, Object, Value},
 };
 
@@ -197,6 +198,11 @@ impl<'a> Db<'a> {
         self.locked.shards[self.locked.index(key.slot)]
     }
 
+    pub(super) fn shard_mut(&mut self, key: Key<'_>) -> &mut Shard {
+        let index = self.locked.index(key.slot);
+        self.locked.shards[index]
+    }
+
     fn live<'s>(&self, shard: &'s Shard, key: Key<'_>) -> Option<Entry<'s>> {
         let entry = shard.entry(self.number, shard.lookup(self.number, key)?);
         (!entry.is_over(self.now)).then_some(entry)
@@ -290,7 +296,9 @@ impl Core {
             put_record(&mut record, db, effect.clone());
             self.copies.pass(db, key, effect.clone(), &record);
         }
+        let start = self.log.end();
         self.log.append(db, effect);
+        self.note_unreplicated(key.map_or(Scope::AllKeys, |key| Scope::Key(key.hash)), start);
     }
 
     /// Appends to the log what is about none of the keys, and passes it on to copies.
@@ -300,7 +308,9 @@ impl Core {
             put_record(&mut record, 0, note.clone());
             self.copies.pass_note(&record);
         }
+        let start = self.log.end();
         self.log.append(0, note);
+        self.note_unreplicated(Scope::Nothing, start);
     }
 }
 

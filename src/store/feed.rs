@@ -6,6 +6,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use ringfort_cluster::{Epoch, Offset};
+
 use super::{
     key::Key,
     shard::{Core, Role},
@@ -64,6 +66,8 @@ pub struct Touched {
     pub existed: bool,
     /// What has happened to it.
     pub by: By,
+    /// The epoch and the end of the log after the change. Set when the note is taken from its shard.
+    pub logged: (Epoch, Offset),
 }
 
 impl Touched {
@@ -119,7 +123,15 @@ impl Core {
     fn note(&self, db: u8, Key { bytes, hash, slot }: Key<'_>, existed: bool, by: By) {
         let mut touched = self.touched.borrow_mut();
         if touched.len() < if by == By::Miss { MISSES_LIMIT } else { NOTES_LIMIT } {
-            touched.push(Touched { db, name: bytes.into(), slot, hash, existed, by });
+            touched.push(Touched {
+                db,
+                name: bytes.into(),
+                slot,
+                hash,
+                existed,
+                by,
+                logged: (self.epoch, Offset(0)),
+            });
         }
     }
 }

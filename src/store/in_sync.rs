@@ -46,6 +46,11 @@ impl InSync {
         self.joining.iter().any(|joining| joining.member == member)
     }
 
+    /// The number of replicas that the topology lists as in sync.
+    pub fn agreed(&self) -> usize {
+        self.agreed.len()
+    }
+
     /// All that count.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         self.agreed.iter().copied().chain(self.joining.iter().map(|joining| joining.member))
@@ -72,6 +77,8 @@ mod tests {
             in_sync: vec![member(1), member(2)],
             successor: None,
             changed: Version(5),
+            eligible: Vec::new(),
+            loss_consent: Default::default(),
         };
         let mut in_sync = InSync::default();
         in_sync.adopt(&shard, |_| true);

@@ -9,10 +9,11 @@ use std::{
     sync::Arc,
 };
 
-use ringfort_cluster::{Epoch, Member, Offset, ShardId, Version};
+use ringfort_cluster::{Epoch, ShardId, Version};
 use smallvec::SmallVec;
 
 use super::{
+    acks::Acks,
     copy::{Copies, Position},
     database::Database,
     dated::DatedIndex,
@@ -20,7 +21,6 @@ use super::{
     expiry::Rounds,
     feed::{Feed, Touched},
     heap::{Content, Heap, Replaced},
-    in_sync::InSync,
     key::Key,
     log::Log,
     ordered::{Item, Ordered, Pos},
@@ -34,6 +34,7 @@ use super::{
     transactions::Transactions,
     trash::Dropped,
     undo::Undo,
+    unreplicated::Unreplicated,
     value::Object,
     waiting::Waiting,
 };
@@ -81,12 +82,12 @@ pub struct Core {
     pub sealed_at: Version,
     /// The version of the topology that made this node its primary.
     pub leads_since: Version,
-    /// The replicas that must have what is not to be lost.
-    pub in_sync: InSync,
     /// The log of its writes.
     pub log: Log,
     /// How far replicas have acknowledged the log.
-    pub acked: Vec<(Member, Offset)>,
+    pub acks: Arc<Acks>,
+    /// The keys whose writes replicas have not acknowledged, in `sync` mode.
+    pub(super) unreplicated: Unreplicated,
     /// The quotas of the replicas that this node feeds with it.
     pub(super) quotas: Vec<Arc<Quota>>,
     /// The unsent part of its log, for each replica with backpressure.
@@ -207,9 +208,9 @@ impl Shard {
             fed_by: 0,
             sealed_at: Version(0),
             leads_since: Version(0),
-            in_sync: InSync::default(),
             log: Log::default(),
-            acked: Vec::new(),
+            acks: Arc::default(),
+            unreplicated: Unreplicated::default(),
             quotas: Vec::new(),
             meters: SmallVec::new(),
             copies: Copies::default(),

@@ -165,3 +165,21 @@ def test_the_doctor_says_when_it_cannot_look():
             assert told.returncode == 2 and told.stderr.startswith("ringfort: ") and not told.stdout, told
         assert "RINGFORT_PASSWORD" in doctor(cluster, *node).stderr
         assert doctor(cluster, *node, "--password", "secret").returncode == 1
+
+
+def test_shards_that_sync_mode_holds_up_are_named_with_the_command_that_frees_them():
+    with Cluster(1, arguments=["--replication-mode", "sync", "--shards", "4"]) as cluster:
+        (node,) = cluster.nodes
+        with node.connect() as client:
+            assert client("CONFIG", "SET", "min-replicas-to-write", 1) == "OK"
+            (command,) = findings(cluster)["4 of 4 shards have fewer in-sync replicas than min-replicas-to-write"]
+            subprocess.run(command, shell=True, check=True, capture_output=True)
+            assert client("SET", "key", "value") == "OK"
+        node.kill()
+        cluster.start(node)
+        cluster.until("the shards wait", lambda: node.status()["shards_awaiting_consent"] == 4)
+        (command,) = findings(cluster)["4 of 4 shards are not served, since none of their in-sync copies is left"]
+        assert command.startswith("ringfort cluster accept-loss ")
+        assert cluster.operate(node, "accept-loss")["shards_without_primary"] == 0
+        with node.connect() as client:
+            assert client("GET", "key") is None

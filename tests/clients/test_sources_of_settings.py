@@ -116,5 +116,5 @@ def test_config_set_takes_the_defaults_of_redis_and_valkey(start):
                     reply = here("CONFIG", "SET", name, value)
                     is_fixed = name.decode() in at_start or name.startswith(b"cluster-announce-")
                     assert reply == "OK" or (is_fixed and "immutable" in str(reply)), (server, name, value, reply)
-        for name, value in [("appendonly", "yes"), ("min-replicas-to-write", 1), ("shutdown-on-sigterm", "save")]:
+        for name, value in [("appendonly", "yes"), ("replica-priority", 0), ("shutdown-on-sigterm", "save")]:
             assert isinstance(here("CONFIG", "SET", name, value), ErrorReply), name

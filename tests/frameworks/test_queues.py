@@ -1,7 +1,8 @@
 """Queues go on while nodes die, and no job is lost that a replica had.
 
-Replication is asynchronous: the newest writes may die with a node. So a job counts as added once `WAIT 1` has found it
-on a replica, and each of these has to be done at least once. If the note is lost that it is done, it is done again.
+In `async` mode, the newest writes may die with a node. So a job counts as added once `WAIT 1` has found it on a
+replica. In `sync` mode it counts when it is acknowledged. Each of these jobs has to be done at least once. If the note
+is lost that it is done, it is done again.
 """
 
 import contextlib
@@ -19,6 +20,17 @@ from programs import SCRIPTS, needs_node, running
 
 # Workers come back to a job whose worker seems to have died, which takes BullMQ a minute.
 SECONDS = 150
+
+
+@pytest.fixture(params=["async", "sync"])
+def mode(request, cluster):
+    """The replication mode. In `sync` mode each shard has two replicas, so that no write is refused."""
+    if request.param == "sync":
+        with cluster.nodes[0].connect() as client:
+            assert client("CONFIG", "SET", "replicas", 2) == "OK"
+            cluster.until_settled(3)
+            assert client("CONFIG", "SET", "replication-mode", "sync") == "OK"
+    return request.param
 
 
 def let_nodes_die(cluster, more, done):
@@ -61,7 +73,7 @@ def hash_tag(node):
 
 @needs_node
 @pytest.mark.parametrize("keys, more", [("anywhere", 20), ("together", 400)])
-def test_bullmq(cluster, tmp_path, keys, more):
+def test_bullmq(cluster, mode, tmp_path, keys, more):
     """Keys of a queue are anywhere by default. With a hash tag, they are on the node that dies first."""
 
     def told(kind):
@@ -71,7 +83,7 @@ def test_bullmq(cluster, tmp_path, keys, more):
 
     prefix = "bull" if keys == "anywhere" else hash_tag(cluster.nodes[1])
     host, port = cluster.nodes[0].address
-    command = ["node", SCRIPTS / "bullmq_steady.mjs", host, str(port), str(port), prefix]
+    command = ["node", SCRIPTS / "bullmq_steady.mjs", host, str(port), str(port), prefix, mode]
     with running(*command, directory=tmp_path) as program:
         let_nodes_die(cluster, more, lambda: set(told("done")))
         program.stdin.close()
@@ -81,9 +93,9 @@ def test_bullmq(cluster, tmp_path, keys, more):
 class Producer(threading.Thread):
     """Adds jobs for RQ until it is told to stop."""
 
-    def __init__(self, node, notes):
+    def __init__(self, node, notes, mode):
         super().__init__(daemon=True)
-        self.node, self.notes = node, notes
+        self.node, self.notes, self.mode = node, notes, mode
         self.stopping = threading.Event()
         self.added, self.refused = set(), []
         self.start()
@@ -95,7 +107,7 @@ class Producer(threading.Thread):
             while not self.stopping.wait(0.1):
                 try:
                     queue.enqueue(rq_jobs.note, number, str(self.notes))
-                    if client.wait(1, 100) >= 1:
+                    if self.mode == "sync" or client.wait(1, 100) >= 1:
                         self.added.add(number)
                 except redis.ResponseError as error:
                     self.refused.append(str(error))
@@ -106,14 +118,14 @@ class Producer(threading.Thread):
         self.join()
 
 
-def test_rq(cluster, tmp_path):
+def test_rq(cluster, mode, tmp_path):
     notes = tmp_path / "notes"
     notes.touch()
 
     def done():
         return set(map(int, notes.read_text().split()))
 
-    producer = Producer(cluster.nodes[0], notes)
+    producer = Producer(cluster.nodes[0], notes, mode)
     with running("rq", "worker", "--url", f"redis://{cluster.nodes[0].name}", directory=tmp_path):
         let_nodes_die(cluster, 20, done)
         producer.stop()

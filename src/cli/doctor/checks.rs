@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::{capacity, degradation, memory};
+use super::{capacity, degradation, durability, memory};
 use crate::control::{
     report::Report,
     status::{NodeStatus, Status},
@@ -73,7 +73,7 @@ impl Patient {
 type Check = fn(&Cluster) -> Option<Finding>;
 
 /// The checks for keys that are not served. Their findings come first, followed by degradations, which may be the cause.
-const OUTAGES: &[Check] = &[majority, unserved];
+const OUTAGES: &[Check] = &[majority, durability::awaiting_consent, unserved, durability::refusing_writes];
 
 /// All other checks, the most urgent first.
 const CHECKS: &[Check] = &[
@@ -150,7 +150,7 @@ fn majority(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn unserved(cluster: &Cluster) -> Option<Finding> {
-    let shards = cluster.status.shards_without_primary;
+    let shards = cluster.status.shards_without_primary.saturating_sub(cluster.status.shards_awaiting_consent);
     (shards > 0).then_some(())?;
     finding(
         format!("{shards} of {} shards are not served", cluster.status.shards),
@@ -443,6 +443,9 @@ pub(super) mod tests {
                 leader: Some(nodes[0].id.clone()),
                 shards: 256,
                 shards_without_primary: 0,
+                replication_mode: "async".into(),
+                shards_awaiting_consent: 0,
+                shards_refusing_writes: 0,
                 shards_short_of_copies: 0,
                 moves_left: 0,
                 mixed: false,

@@ -3,6 +3,7 @@
 mod capacity;
 mod checks;
 mod degradation;
+mod durability;
 mod memory;
 mod slot_rule;
 

@@ -60,6 +60,13 @@ const SUBCOMMANDS: &[Command] = &[
     OWN.named("setinfo", "7.2.0", 4, set_info, "Tells the server name and version of the client's library"),
     OTHERS.named("no-evict", "7.0.0", 3, no_evict, "Exempts the connection from being closed for memory"),
     OWN.named("no-touch", "7.2.0", 3, no_touch, "Has reads of the connection leave no mark on keys"),
+    OWN.named(
+        "sync-writes",
+        "8.0.0",
+        3,
+        sync_writes,
+        "Makes writes of the connection wait for all in-sync replicas",
+    ),
     OWN.named("capa", "8.0.0", -3, capa, "Tells the server what the client can do"),
     OWN.named(
         "import-source",
@@ -149,6 +156,8 @@ const HELP: &[&str] = &[
     "    Tell name or version of the client's library.",
     "SETNAME <name>",
     "    Name this connection.",
+    "SYNC-WRITES (ON|OFF)",
+    "    Answer the writes of this connection when replicas have them.",
     "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
     "         [OPTIN] [OPTOUT] [NOLOOP]",
     "    Tell this connection when keys change that it has read.",
@@ -325,6 +334,18 @@ fn no_evict(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> 
 
 fn no_touch(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     cx.client.no_touch = yes_or_no(args.at(2), "ON", "OFF")?;
+    cx.out.ok();
+    Ok(())
+}
+
+fn sync_writes(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
+    let is_on = yes_or_no(args.at(2), "ON", "OFF")?;
+    if is_on && !cx.node.topology.load().uses_durability() {
+        return Err(CommandError::other(
+            "ERR CLIENT SYNC-WRITES waits until all nodes of the cluster run this release",
+        ));
+    }
+    cx.client.asks_for_sync = is_on;
     cx.out.ok();
     Ok(())
 }

@@ -70,7 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 37] = [
+pub(super) static INTERNAL: [&Command; 38] = [
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,
@@ -96,6 +96,7 @@ pub(super) static INTERNAL: [&Command; 37] = [
     &super::transactions::shard::SERVED,
     &super::transactions::shard::IN_THE_WAY,
     &super::wait::UNTIL_REPLICATED,
+    &super::wait::UNTIL_DURABLE,
     &super::wait::CONFIRMED,
     &super::scripting::KILL,
     &super::info::KEYSPACE,

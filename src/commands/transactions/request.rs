@@ -222,6 +222,11 @@ pub const NO_MEMORY: CommandError = CommandError::other(
      If eviction is off, turn it on with 'CONFIG SET maxmemory-policy allkeys-lru'.",
 );
 
+/// The reply to an `EXEC` that `min-replicas-to-write` refuses.
+pub const NO_REPLICAS: CommandError = CommandError::other(
+    "EXECABORT Transaction discarded because of: NOREPLICAS Not enough good replicas to write.",
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

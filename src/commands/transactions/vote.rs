@@ -19,12 +19,14 @@ pub enum Vote {
     Elsewhere,
     /// There is no memory for the transaction.
     NoMemory,
+    /// The shard has fewer in-sync replicas than a write needs. Since format 5.
+    NoReplicas,
     /// The transaction was applied, and the replies to its commands are lost.
     Applied,
 }
 
 impl Vote {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Yes,
         Self::No,
         Self::Busy,
@@ -32,6 +34,7 @@ impl Vote {
         Self::Stale,
         Self::Elsewhere,
         Self::NoMemory,
+        Self::NoReplicas,
         Self::Applied,
     ];
 
@@ -44,6 +47,7 @@ impl Vote {
             Self::Stale => "stale",
             Self::Elsewhere => "elsewhere",
             Self::NoMemory => "memory",
+            Self::NoReplicas => "replicas",
             Self::Applied => "applied",
         }
     }

@@ -368,6 +368,13 @@ pub fn has_unsent(stream: &TcpStream) -> bool {
     }
 }
 
+pub fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    match stream {
+        Real(stream) => system::receive(stream, buffer),
+        Simulated(stream) => stream.try_read(buffer),
+    }
+}
+
 pub fn send_now(stream: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
     match stream {
         Real(stream) => system::send_now(stream, pieces),

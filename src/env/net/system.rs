@@ -2,13 +2,14 @@
 
 pub use std::net::{TcpListener as StdListener, TcpStream as StdStream, UdpSocket};
 use std::{
-    io::{self, IoSlice},
+    io::{self, IoSlice, Read},
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use tokio::io::Interest;
 #[cfg(not(test))]
 pub use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 pub use tokio::net::{TcpListener, TcpStream};
@@ -70,6 +71,21 @@ pub fn has_unsent(stream: &TcpStream) -> bool {
 /// Sends as much as the socket takes, even if it was not reported as writable.
 pub fn send_now(stream: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
     SockRef::from(stream).send_vectored(pieces)
+}
+
+/// Like `try_read`, but a short read counts as proof that the socket is empty. That saves a system call for each wake-up.
+pub fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut short_read = None;
+    let read = stream.try_io(Interest::READABLE, || {
+        let len = (&*SockRef::from(stream)).read(buffer)?;
+        if len == 0 || len == buffer.len() {
+            return Ok(len);
+        }
+        short_read = Some(len);
+        // This error makes tokio clear the socket's readiness.
+        Err(io::ErrorKind::WouldBlock.into())
+    });
+    short_read.map_or(read, Ok)
 }
 
 /// Asks for a receive buffer of this size, and returns the size that the system has granted.

@@ -1,22 +1,26 @@
-//! Requests that wait for replicas: WAIT, and replies that are held until the in-sync replicas have a write.
+//! Requests that wait for replicas: WAIT, confirmations for the [gate](crate::router::gate), and votes of transactions.
 //!
-//! A connection remembers the log position of its last write in each shard. Whenever acknowledgements arrive, the primary of
-//! a shard counts the replicas that have reached that position. WAIT returns the minimum over all shards. A write of an
-//! older epoch counts only if the shard's history is known to contain it. Otherwise WAIT returns 0 at once.
+//! A connection remembers the log position of its last write in each shard. The primary of a shard counts the replicas that
+//! have reached that position, and WAIT returns the minimum over all shards. A write of an older epoch counts only if the
+//! shard's history is known to contain it. Otherwise WAIT returns 0 at once.
+//!
+//! The gate has a request checked when the first replica reaches its positions, and when all in-sync replicas have. Anything
+//! else is noticed with a new topology, or at the next tick.
 
 use std::sync::Arc;
 
 use ringfort_cluster::{Epoch, Offset, ShardId};
 use ringfort_protocol::{Args, OwnedArgs};
 
-use super::acks::{InSyncStatus, count_replicas, in_sync_status};
+use super::acks::{InSyncStatus, count_replicas, in_current_epoch, in_sync_status};
 use crate::{
     commands::{
-        self, CommandError, Gather, Reply,
-        wait::{UNTIL_REPLICATED, WritePosition},
+        self, Command, CommandError, Gather, Reply,
+        wait::{UNTIL_DURABLE, UNTIL_REPLICATED, WritePosition, is_lost},
     },
     router::{
         Executed, LogPositions, OwnedRequest, PendingId, ReplyTo, Request, Router,
+        gate::{Level, Need},
         routing::{Answer, Route, State, Step, Steps, WaitEnd},
         scatter::{Joined, combine},
     },
@@ -27,6 +31,8 @@ const UNREPLICATED_LIMIT: usize = 100_000;
 
 /// Arguments of [`UNTIL_REPLICATED`] for each shard: its id, an epoch and an offset.
 const ARGS_PER_SHARD: usize = 3;
+
+const TOO_FEW: CommandError = CommandError::other("UNKNOWN The shard has had too few replicas for too long");
 
 /// The acknowledgements that a request waits for.
 #[derive(Debug)]
@@ -41,8 +47,11 @@ pub(in crate::router) struct Goals {
 pub(in crate::router) enum Until {
     /// At least this many. The reply is the actual count.
     Count(u64),
-    /// All in-sync replicas, since a failover may promote any of them. The reply is held here until then.
-    InSync(Answer),
+    /// All in-sync replicas, which are at least this many. The reply says whether that has happened.
+    Durable(u8),
+    /// All in-sync replicas, since a failover may promote any of them. The reply is held here until then. If the shard changes
+    /// hands, the request is repeated, so it must be idempotent.
+    InSync(Answer, Need),
 }
 
 /// The arguments of WAIT.
@@ -82,7 +91,7 @@ impl Router {
                 self.routes.topology().shards.iter().map(|shard| shard.in_sync.len().saturating_sub(1)).min();
             return self.complete(reply_to, count_reply(count.unwrap_or(0) as u64), LogPositions::new());
         }
-        let args = encode_args(wait_for.replicas, written);
+        let args = encode_args(&UNTIL_REPLICATED, wait_for.replicas, written);
         let request = OwnedRequest::internal(&UNTIL_REPLICATED, args);
         let view = request.as_request();
         let (place, arrival) = (self.place(&view, &[]), self.new_arrival(&view));
@@ -93,7 +102,7 @@ impl Router {
         self.dispatch(id, &request.as_request(), &[], place);
     }
 
-    /// Runs [`UNTIL_REPLICATED`], the part of a WAIT for shards that this node serves.
+    /// Runs [`UNTIL_REPLICATED`] or [`UNTIL_DURABLE`] for shards that this node serves.
     pub(in crate::router) fn await_replicas(
         &mut self,
         request: &Request<'_>,
@@ -109,10 +118,48 @@ impl Router {
             out.error(&CommandError::other("ERR too many clients wait for replicas"));
             return Executed::Done(LogPositions::new());
         }
-        let goals = Goals { until: Until::Count(replicas), shards };
-        self.set_state(id, State::Unreplicated(goals.into()));
-        self.check_replicas(id);
+        let until = match request.command.name == UNTIL_DURABLE.name {
+            true => Until::Durable(u8::try_from(replicas).unwrap_or(u8::MAX)),
+            false => Until::Count(replicas),
+        };
+        self.wait_for_replicas(id, Goals { until, shards });
         Executed::Waits
+    }
+
+    /// Makes a pending request wait for replicas, unless its goals are reached already.
+    pub(in crate::router) fn wait_for_replicas(&mut self, id: PendingId, goals: Goals) {
+        let level = if matches!(goals.until, Until::Count(_)) { Level::Any } else { Level::All };
+        self.set_state(id, State::Unreplicated(goals.into()));
+        self.check_and_watch(id, Some(level));
+    }
+
+    /// Checks a request whose positions replicas of this level have reached.
+    pub(in crate::router) fn handle_replicas_reached(&mut self, id: PendingId, level: Level) {
+        self.check_and_watch(id, (level == Level::Any).then_some(Level::All));
+    }
+
+    /// Checks a request. If it goes on waiting, has the gate watch its positions at the `next` level.
+    fn check_and_watch(&mut self, id: PendingId, next: Option<Level>) {
+        self.check_replicas(id);
+        if let Some((goals, level)) = self.goals_of(id).zip(next) {
+            let positions = self.current_positions(goals);
+            self.watch_replicas(id, positions, level);
+        }
+    }
+
+    fn goals_of(&self, id: PendingId) -> Option<&Goals> {
+        match self.pending.get(id)?.state() {
+            State::Unreplicated(goals) => Some(goals),
+            _ => None,
+        }
+    }
+
+    /// The positions that replicas have to acknowledge to this node.
+    fn current_positions(&self, goals: &Goals) -> LogPositions {
+        match goals.until {
+            Until::InSync(..) => goals.shards.clone(),
+            _ => goals.shards.iter().map(|goal| in_current_epoch(self.topology(), *goal)).collect(),
+        }
     }
 
     /// Whether a request waits for replicas.
@@ -130,17 +177,16 @@ impl Router {
     }
 
     /// Like [`Router::check_replica_waits`], for one request.
-    pub(in crate::router) fn check_replicas(&mut self, id: PendingId) {
-        let Some(State::Unreplicated(goals)) = self.pending.get(id).map(|pending| pending.state()) else {
-            return;
-        };
+    fn check_replicas(&mut self, id: PendingId) {
+        let Some(goals) = self.goals_of(id) else { return };
         if !goals.shards.iter().all(|goal| self.is_here(goal.0)) {
             // The new primary has to count.
             return self.reroute_replica_wait(id);
         }
         let replicas = match &goals.until {
             Until::Count(replicas) => *replicas,
-            Until::InSync(_) => return self.check_in_sync(id),
+            Until::Durable(replicas) => return self.check_durable(id, *replicas),
+            Until::InSync(_, need) => return self.check_in_sync(id, *need),
         };
         let count = count_replicas(&self.node, self.routes.topology(), &goals.shards);
         if count.is_none_or(|count| count >= replicas) || self.node.lease.is_retired() {
@@ -156,18 +202,35 @@ impl Router {
         self.hold(id);
     }
 
+    fn is_overdue(&self, id: PendingId) -> bool {
+        self.pending.get(id).is_some_and(|pending| pending.arrival.is_overdue(self.now.instant()))
+    }
+
+    /// Answers [`UNTIL_DURABLE`] if its positions are durable or lost, or its time is up.
+    fn check_durable(&mut self, id: PendingId, replicas: u8) {
+        let Some(goals) = self.goals_of(id) else { return };
+        let is_lost = goals.shards.iter().any(|goal| is_lost(self.topology(), *goal));
+        // Without a lease, another node may have been promoted, and an empty in-sync set proves nothing.
+        let is_durable = !is_lost
+            && in_sync_status(&self.node, &self.current_positions(goals), replicas)
+                == InSyncStatus::Acknowledged
+            && self.node.lease.confirms(self.node.clock.boot());
+        if is_durable || is_lost || self.is_overdue(id) || self.node.lease.is_retired() {
+            self.finish(id, count_reply(is_durable.into()).into());
+        }
+    }
+
     /// Releases a held reply if all in-sync replicas have its log positions.
-    fn check_in_sync(&mut self, id: PendingId) {
-        let Some(State::Unreplicated(goals)) = self.pending.get(id).map(|pending| pending.state()) else {
-            return;
-        };
-        match in_sync_status(&self.node, &goals.shards) {
+    fn check_in_sync(&mut self, id: PendingId, need: Need) {
+        let Some(goals) = self.goals_of(id) else { return };
+        match in_sync_status(&self.node, &goals.shards, need.replicas(&self.node.store.acks)) {
             InSyncStatus::Superseded => return self.reroute_replica_wait(id),
             InSyncStatus::Acknowledged if !self.node.lease.is_retired() => {}
-            InSyncStatus::Acknowledged | InSyncStatus::Lagging => return,
+            InSyncStatus::TooFew if self.is_overdue(id) => return self.finish(id, TOO_FEW.into()),
+            InSyncStatus::Acknowledged | InSyncStatus::TooFew | InSyncStatus::Lagging => return,
         }
         if let State::Unreplicated(goals) = self.set_state(id, State::Dispatching)
-            && let Until::InSync(answer) = goals.until
+            && let Until::InSync(answer, _) = goals.until
         {
             self.finish(id, answer);
         }
@@ -175,14 +238,13 @@ impl Router {
 
     /// Ends a wait early. WAIT returns the current count.
     pub(in crate::router) fn end_replica_wait(&mut self, id: PendingId) {
-        let Some(State::Unreplicated(goals)) = self.pending.get(id).map(|pending| pending.state()) else {
-            return;
-        };
-        if let Until::InSync(_) = goals.until {
+        let Some(goals) = self.goals_of(id) else { return };
+        let count = match goals.until {
             // The requester has asked the other shards too, and no longer needs this reply.
-            return self.finish(id, Answer::default());
-        }
-        let count = count_replicas(&self.node, self.routes.topology(), &goals.shards).unwrap_or(0);
+            Until::InSync(..) => return self.finish(id, Answer::default()),
+            Until::Durable(_) => 0,
+            Until::Count(_) => count_replicas(&self.node, self.routes.topology(), &goals.shards).unwrap_or(0),
+        };
         self.finish(id, count_reply(count).into());
     }
 }
@@ -207,12 +269,23 @@ pub(in crate::router) fn shards(args: Args<'_>, shards: u16) -> Vec<ShardId> {
     goals.iter().map(|goal| goal.0).collect()
 }
 
-fn encode_args(replicas: u64, goals: &[WritePosition]) -> OwnedArgs {
-    let mut words = vec![UNTIL_REPLICATED.name.to_owned(), replicas.to_string()];
+fn encode_args(command: &Command, replicas: u64, goals: &[WritePosition]) -> OwnedArgs {
+    let mut words = vec![command.name.to_owned(), replicas.to_string()];
     for (shard, epoch, offset) in goals {
         words.extend([shard.to_string(), epoch.to_string(), offset.to_string()]);
     }
     words.iter().collect()
+}
+
+/// Asks the primaries whether all in-sync replicas, and at least `replicas`, get these positions.
+pub(in crate::router) async fn confirm_durable(
+    steps: &Steps,
+    request: &OwnedRequest,
+    positions: &[WritePosition],
+    replicas: u8,
+) -> bool {
+    let args = encode_args(&UNTIL_DURABLE, replicas.into(), positions);
+    steps.run(request.step(&UNTIL_DURABLE, args)).await.reply == count_reply(1)
 }
 
 /// The task of a WAIT whose shards are on several nodes. Sends one part to each node, and returns the lowest count.
@@ -233,7 +306,7 @@ pub(in crate::router) async fn until_replicated(steps: Steps, request: Arc<Owned
                 }
             }
             let part = |(_, shards): (Route, LogPositions)| {
-                Step::from(whole.step(&UNTIL_REPLICATED, encode_args(replicas, &shards)))
+                Step::from(whole.step(whole.command, encode_args(whole.command, replicas, &shards)))
             };
             owners.into_iter().map(part).collect()
         })

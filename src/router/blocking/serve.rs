@@ -19,6 +19,7 @@ use crate::{
     router::{
         LogPositions, PendingId, Router,
         execution::{is_held, settle},
+        gate::Quorum,
         routing::{Answer, State},
     },
     store::{Core, Db, Key, Kind, Locked, Role, Shard, WaiterId},
@@ -80,7 +81,7 @@ impl Router {
         let is_blocked =
             self.pending.get(id).is_some_and(|pending| matches!(*pending.state(), State::Blocked(_)));
         debug_assert!(is_blocked, "a served request was answered before");
-        self.finish(id, Answer { reply: reply.into_bytes(), written, walked: None });
+        self.finish_when_replicated(id, Answer { reply: reply.into_bytes(), written, walked: None });
     }
 
     /// Finds the first waiter of a key behind `after`, locks its shards, and runs it.
@@ -120,7 +121,9 @@ impl Router {
                 continue;
             }
             let is_primary = guards.iter().all(|shard| shard.core.role == Role::Primary);
-            if !is_primary || is_held(&node, &guards, &keys, false) {
+            let lacks_replicas =
+                waiter.request().command.may_write() && self.quorum_for(&keys) != Quorum::Met;
+            if !is_primary || lacks_replicas || is_held(&node, &guards, &keys, false) {
                 return Progress::NotServing;
             }
             self.run_waiter(&node, &waiter, &keys, guards);
@@ -150,7 +153,10 @@ impl Router {
         let (random, access) = (self.rng.roll(), self.access(request.silent));
         let mut shards: Vec<&mut Shard> = guards.iter_mut().map(|guard| &mut **guard).collect();
         let locked = Locked::new(&mut shards, node.store.slots_per_shard());
-        let db = Db::new(locked, request.db, self.now.wall, access);
+        let mut db = Db::new(locked, request.db, self.now.wall, access);
+        if self.is_sync() {
+            db.observe(Some(keys));
+        }
         let mut cx = Cx { db, keys, out: &mut out, random, limits: &self.settings.limits, waited: true };
         let is_served = dispatch::run(handler, &mut cx, request.args) != Done::Waits;
         self.meter.lookups.add(cx.db.lookups());

@@ -8,8 +8,8 @@ use ringfort_protocol::OwnedArgs;
 use super::{Waiter, registry::Home};
 use crate::{
     commands::CommandError,
-    router::{PendingId, Request, Router, routing::State},
-    store::Shard,
+    router::{LogPositions, PendingId, Request, Router, routing::State},
+    store::{Key, Shard},
 };
 
 /// Requests of one event loop that may wait for data.
@@ -90,6 +90,22 @@ impl Router {
             let shard = self.node.store.shard_of(key.slot);
             self.node.store.lock(shard).core.stop_waiting(waiter.db(), key, waiter.id());
         }
+    }
+
+    /// In `sync` mode, the unreplicated writes to a waiter's keys. The reply that it has found no data depends on them.
+    pub(in crate::router) fn unreplicated_for(&self, waiter: &Waiter) -> LogPositions {
+        if !self.is_sync() {
+            return LogPositions::new();
+        }
+        let newest_write = |key: Key<'_>| {
+            let core = &mut self.node.store.lock(self.node.store.shard_of(key.slot)).core;
+            core.observe(Some(key));
+            core.take_observed().map(|offset| (core.id, core.epoch, offset))
+        };
+        let mut positions: LogPositions = waiter.keys(&self.node.store).filter_map(newest_write).collect();
+        positions.sort_unstable_by(|one, other| other.cmp(one));
+        positions.dedup_by_key(|position| position.0);
+        positions
     }
 
     /// Routes blocked requests again if one of their shards has left this node or has a new epoch.

@@ -10,9 +10,9 @@ use crate::{
     clients::PortKind,
     commands::{
         Flags, Reply, Run,
-        transactions::request::{Call, Condition, NO_MEMORY, Transaction},
+        transactions::request::{Call, Condition, NO_MEMORY, NO_REPLICAS, Transaction},
     },
-    router::{ConnKey, LogPositions, PendingId, Request, Router, ShardIds},
+    router::{ConnKey, LogPositions, PendingId, Request, Router, ShardIds, gate::Quorum},
     store::Key,
 };
 
@@ -107,7 +107,7 @@ impl Router {
         self.admit_and_run_calls(request, &transaction, keys, id, out)
     }
 
-    /// Checks backpressure and memory for a transaction, and runs it.
+    /// Checks backpressure, replicas and memory for a transaction, and runs it.
     fn admit_and_run_calls(
         &mut self,
         request: &Request<'_>,
@@ -121,6 +121,12 @@ impl Router {
             && self.must_wait_for_replicas(keys, id)
         {
             return Executed::NotServing;
+        }
+        match self.quorum_for(keys) {
+            Quorum::Met => {}
+            _ if !transaction.calls.iter().any(|call| call.command.may_write()) => {}
+            Quorum::Later => return Executed::NotServing,
+            Quorum::Missing => return refuse(&NO_REPLICAS, out),
         }
         let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
         let has_scripts = || transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_)));

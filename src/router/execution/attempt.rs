@@ -184,19 +184,18 @@ impl Router {
         self.execution.attempt_mut().is_some_and(|attempt| attempt.try_add_shard(node, guards, id))
     }
 
-    /// Ends the current attempt, if there is one, and moves its log groups back to `groups`. Returns why it was aborted.
+    /// Ends the current attempt, if there is one, and moves its log groups back to `groups`. Returns why it was aborted, and
+    /// the invalidations for [`Router::invalidate_when_replicated`].
     #[inline]
     pub(super) fn end_attempt(
         &mut self,
         guards: &mut Guards<'_>,
         groups: &mut LogGroups,
-    ) -> Option<AbortReason> {
-        let (aborted, invalidations) = self.execution.attempt.take()?.finish(guards, groups);
-        if !invalidations.is_empty() {
-            self.invalidate(invalidations.into_iter());
-        }
+    ) -> (Option<AbortReason>, Vec<Change>) {
+        let Some(attempt) = self.execution.attempt.take() else { return (None, Vec::new()) };
+        let finished = attempt.finish(guards, groups);
         // Changes that were undone must not be reported.
         guards.iter_mut().for_each(|guard| guard.core.touched.get_mut().clear());
-        aborted
+        finished
     }
 }

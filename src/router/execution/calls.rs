@@ -158,9 +158,12 @@ impl Router {
                     let mut changes = Changes::new();
                     guards.iter_mut().for_each(|guard| changes.extend(take_changes(guard)));
                     let command = (!context.are_effects).then_some((command, args));
-                    self.publish_changes(command, &changes);
+                    self.report_changes(command, &changes, context.is_durable);
                 }
             }
+        }
+        if self.is_sync() && (call.is_of_all() || call.finds_keys()) {
+            guards.iter_mut().for_each(|shard| shard.core.observe(None));
         }
     }
 
@@ -188,7 +191,10 @@ impl Router {
             }
         };
         let locked = Locked::new(shards, node.store.slots_per_shard());
-        let db = Db::new(locked, db, context.now, access);
+        let mut db = Db::new(locked, db, context.now, access);
+        if node.store.acks.is_sync() {
+            db.observe(Some(keys));
+        }
         let mut cx = Cx { db, keys, out, random, limits: &settings.limits, waited: false };
         let result = work(&mut cx);
         if !context.are_effects {

@@ -8,10 +8,11 @@ use crate::{
         Command,
         events::{Changes, Event, announcements, events},
         pubsub::{Message, Source},
+        wait::WritePosition,
     },
     pubsub::{Change, Classes, Kind},
-    router::Router,
-    store::feed::By,
+    router::{LogPositions, Router, gate::Notice},
+    store::feed::{By, Touched},
 };
 
 /// The most bytes of changed keys that a router collects before it announces them.
@@ -52,6 +53,17 @@ impl Router {
         command: Option<(&Command, Args<'_>)>,
         changes: &Changes,
     ) {
+        self.report_changes(command, changes, false);
+    }
+
+    /// Like [`Router::publish_changes`]. The invalidations for `is_durable` changes do not wait for replicas, because the
+    /// reply to their writer does not either.
+    pub(super) fn report_changes(
+        &mut self,
+        command: Option<(&Command, Args<'_>)>,
+        changes: &Changes,
+        is_durable: bool,
+    ) {
         if self.node.pubsub.any_tracks() {
             let writer = self.execution.client.writer();
             let changed = changes.iter().filter(|(touched, _)| touched.by != By::Miss).map(|(touched, _)| {
@@ -59,8 +71,15 @@ impl Router {
                 let writer = writer.filter(|_| matches!(touched.by, By::Command | By::Event(_)));
                 Change { key: touched.name[..].into(), writer }
             });
+            let waits = self.is_sync() && !is_durable;
             match self.execution.attempt_mut() {
                 Some(attempt) => attempt.defer_invalidations(changed),
+                None if waits => {
+                    let mut positions: LogPositions =
+                        changes.iter().map(|(touched, _)| self.position_of(touched)).collect();
+                    positions.dedup();
+                    self.invalidate_when_replicated(&positions, changed.collect());
+                }
                 None => self.invalidate(changed),
             }
         }
@@ -68,12 +87,25 @@ impl Router {
             return;
         }
         for (touched, event) in events(command, changes) {
-            self.publish_event(touched.db, &touched.name, event);
+            self.publish_event(touched, event);
+        }
+    }
+
+    /// The log position that covers a change.
+    fn position_of(&self, touched: &Touched) -> WritePosition {
+        (self.node.store.shard_of(touched.slot), touched.logged.0, touched.logged.1)
+    }
+
+    /// Invalidates keys once their changes, which reach up to `positions`, are replicated.
+    #[inline]
+    pub(super) fn invalidate_when_replicated(&mut self, positions: &[WritePosition], changes: Vec<Change>) {
+        if !changes.is_empty() {
+            self.notify_when_replicated(positions, Notice::Invalidations(changes));
         }
     }
 
     /// Invalidates keys for the clients that have read them, and collects them for [`Self::announce_changes`].
-    pub(super) fn invalidate(&mut self, changes: impl Iterator<Item = Change>) {
+    pub(in crate::router) fn invalidate(&mut self, changes: impl Iterator<Item = Change>) {
         let (bound, now) = (self.settings.output_limits.messages(), self.now.boot);
         let added = self.execution.unannounced.add(changes);
         self.node.pubsub.invalidate_reads(added, bound, now);
@@ -100,11 +132,15 @@ impl Router {
     }
 
     /// Publishes one keyspace event.
-    fn publish_event(&mut self, db: u8, key: &[u8], event: Event) {
-        let messages = messages_from(self.settings.events, db, key, event, || Source::OwnKey);
+    fn publish_event(&mut self, touched: &Touched, event: Event) {
+        let messages =
+            messages_from(self.settings.events, touched.db, &touched.name, event, || Source::OwnKey);
+        let position = [self.position_of(touched)];
         if self.execution.attempt().is_some() {
             // The script may have to restart.
             self.deferred.messages.extend(messages);
+        } else if self.holds_notice(&position) {
+            self.notify_when_replicated(&position, Notice::Messages(messages.collect()));
         } else {
             self.publish_messages(messages);
         }
@@ -117,7 +153,7 @@ impl Router {
     }
 
     /// Invalidates all keys, after a command that may have changed any of them.
-    pub(super) fn invalidate_all(&mut self) {
+    pub(in crate::router) fn invalidate_all(&mut self) {
         self.announce_changes();
         if self.node.pubsub.any_tracks() {
             self.node.pubsub.announce_all(self.settings.output_limits.messages(), self.now.boot);

@@ -23,11 +23,13 @@ pub(in crate::router) struct RunContext {
     pub(in crate::router) reached: Option<u64>,
     /// The commands are the effects of other commands, which are counted and reported elsewhere.
     pub(in crate::router) are_effects: bool,
+    /// The commands belong to a transaction that no failover can undo any more.
+    pub(in crate::router) is_durable: bool,
 }
 
 impl RunContext {
     pub(in crate::router) fn new(now: u64, seed: u64) -> Self {
-        Self { now, seed, dice: Dice::new(seed), reached: None, are_effects: false }
+        Self { now, seed, dice: Dice::new(seed), reached: None, are_effects: false, is_durable: false }
     }
 }
 

@@ -5,7 +5,7 @@ use std::mem;
 use super::Failures;
 use crate::{
     commands::{Reply, pubsub::Message},
-    router::{Request, Router, TraceLevel, scripts::Recorder},
+    router::{LogPositions, Request, Router, TraceLevel, scripts::Recorder},
 };
 
 /// The deferred side effects of one run.
@@ -40,8 +40,8 @@ impl Router {
     }
 
     /// Applies the side effects of a run that has finished. If the run is traced, `out` must hold only its reply.
-    pub(super) fn finish_run(&mut self, out: &mut Reply) {
-        self.publish_deferred();
+    pub(super) fn finish_run(&mut self, written: &LogPositions, out: &mut Reply) {
+        self.publish_deferred(written);
         let failures = mem::take(&mut self.deferred.failures);
         self.count_failures(failures);
         self.deferred.attach_trace(out);

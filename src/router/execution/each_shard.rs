@@ -10,6 +10,7 @@ use crate::{
     commands::{Cx, Done, Flags, Handler, Reply},
     router::{
         LogPositions, Request, Router,
+        gate::Notice,
         scatter::{combine, gather_of},
     },
     store::{Db, Locked, Role},
@@ -54,7 +55,7 @@ impl Router {
         self.run_each(handler, request, &mut guards, out, &mut written);
         drop(guards);
         if writes {
-            self.invalidate_all();
+            self.notify_when_replicated(&written, Notice::InvalidateAll);
         }
         Executed::Done(written)
     }
@@ -72,6 +73,9 @@ impl Router {
         let (mut replies, mut weights) = (Vec::new(), Vec::new());
         for guard in guards {
             let before = guard.core.log.end();
+            if self.is_sync() {
+                guard.core.observe(None);
+            }
             let (random, access) = (self.rng.roll(), self.access(request.silent));
             let slots = node.store.slots_per_shard();
             let mut locked = [&mut **guard];

@@ -6,7 +6,7 @@ use crate::{
     commands::{
         Blocking, CommandError, Flags, Reply, Run, Spread, external::External, generic::on_shards::OnShards,
     },
-    router::{LogPositions, PendingId, Request, Router},
+    router::{LogPositions, PendingId, Request, Router, gate::Quorum},
     store::Key,
 };
 
@@ -40,6 +40,23 @@ impl Router {
         executed
     }
 
+    /// Delays or refuses a write whose shards have too few in-sync replicas.
+    fn check_quorum(&self, request: &Request<'_>, keys: &[Key<'_>], out: &mut Reply) -> Option<Executed> {
+        let command = match request.command.run {
+            // These are checked when their commands are known.
+            Run::Atomic | Run::InShard(_) => return None,
+            Run::OnShards => self.original_command(request.command, request.args).0,
+            _ => request.command,
+        };
+        match command.may_write().then(|| self.quorum_for(keys))? {
+            Quorum::Met => None,
+            // A script is refused at its first write.
+            Quorum::Missing if matches!(command.run, Run::Script(_)) => None,
+            Quorum::Missing if !request.waited => Some(refuse(&CommandError::NoReplicas, out)),
+            Quorum::Later | Quorum::Missing => Some(Executed::NotServing),
+        }
+    }
+
     /// Like [`Router::execute`], without serving blocked clients.
     fn admit_and_dispatch(
         &mut self,
@@ -56,6 +73,9 @@ impl Router {
         self.turn.rely_on_lease(has_lease);
         if self.is_throttled(request, keys, id) {
             return Executed::NotServing;
+        }
+        if let Some(executed) = self.check_quorum(request, keys, out) {
+            return executed;
         }
         // A blocked command passed the memory check on arrival.
         if request.command.flags.has(Flags::DENYOOM) && !request.waited {

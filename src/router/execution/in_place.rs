@@ -63,12 +63,13 @@ impl Router {
             self.execution.attempt =
                 has_scripts.then(|| Attempt::on_loop(&mut guards, mem::take(&mut groups), has_grown));
             self.run_all(&node, &mut guards, request, transaction, keys, &mut context, out);
-            let aborted = self.end_attempt(&mut guards, &mut groups);
+            let (aborted, invalidations) = self.end_attempt(&mut guards, &mut groups);
             let mut written = LogPositions::new();
             self.outbox.note_logged(groups.end(&node, &mut guards, &mut written, &mut self.waiters));
             drop(guards);
+            self.invalidate_when_replicated(&written, invalidations);
             let Some(reason) = aborted else {
-                self.finish_run(out);
+                self.finish_run(&written, out);
                 return Executed::Done(written);
             };
             out.rewind(mark);

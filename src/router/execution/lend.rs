@@ -21,7 +21,9 @@ use crate::{
         Reply, Run,
         transactions::request::{Call, Transaction},
     },
-    router::{LogPositions, OwnedRequest, Request, Router, blocking::Ready, forwarding::Permit},
+    router::{
+        LogPositions, OwnedRequest, Request, Router, blocking::Ready, forwarding::Permit, gate::Notice,
+    },
     runtime::lock::lock,
     store::{Key, Role, Shard},
 };
@@ -39,6 +41,8 @@ pub(super) struct RunResult {
     pub(super) written: LogPositions,
     /// The changed keys on which clients are blocked.
     pub(super) ready: VecDeque<Ready>,
+    /// Messages and invalidations that wait for replicas.
+    pub(super) notices: Vec<(LogPositions, Notice)>,
     /// Whether there is anything to replicate.
     pub(super) logged: bool,
     pub(super) duration: Duration,
@@ -98,19 +102,29 @@ impl Router {
         self.run_all(&node, &mut guards, &view, &transaction, &keys, &mut context, &mut out);
         let duration = BootTime(node.clock.boot()).since(began);
         let has_grown = self.execution.attempt().is_some_and(Attempt::has_grown);
-        let aborted = self.end_attempt(&mut guards, &mut groups);
+        let (aborted, invalidations) = self.end_attempt(&mut guards, &mut groups);
         self.shared.workers().end(&run);
-        if aborted.is_none() {
-            self.finish_run(&mut out);
-        }
         let logged = groups.end(&node, &mut guards, &mut written, &mut self.waiters);
+        self.invalidate_when_replicated(&written, invalidations);
+        if aborted.is_none() {
+            self.finish_run(&written, &mut out);
+        }
         drop(guards);
         for shard in lent {
             node.store.take_back(shard.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         }
         node.acked.notify_waiters();
-        let ready = self.waiters.take_ready();
-        Some(RunResult { reply: out.into_bytes(), written, ready, logged, duration, has_grown, aborted })
+        let (ready, notices) = (self.waiters.take_ready(), self.take_notices());
+        Some(RunResult {
+            reply: out.into_bytes(),
+            written,
+            ready,
+            notices,
+            logged,
+            duration,
+            has_grown,
+            aborted,
+        })
     }
 }
 

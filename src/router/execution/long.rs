@@ -20,8 +20,9 @@ use crate::{
         transactions::{message::Message, request::Call},
     },
     router::{
-        OwnedRequest, PendingId, Place, Request, Router,
+        LogPositions, OwnedRequest, PendingId, Place, Request, Router,
         blocking::Ready,
+        gate::Notice,
         routing::{Answer, Steps, Successors},
         scripts::{Behavior, INLINE_TIME},
         transactions::{run_command, run_command_with_locks, run_multi},
@@ -84,7 +85,15 @@ impl Router {
     }
 
     /// Passes the changes of a worker on to replication and to blocked clients.
-    fn handle_worker_changes(&mut self, ready: VecDeque<Ready>, logged: bool) {
+    fn handle_worker_changes(
+        &mut self,
+        ready: VecDeque<Ready>,
+        notices: Vec<(LogPositions, Notice)>,
+        logged: bool,
+    ) {
+        for (positions, notice) in notices {
+            self.notify_when_replicated(&positions, notice);
+        }
         self.outbox.note_logged(logged);
         self.turn.rely_on_lease(true);
         self.waiters.add_ready(ready);
@@ -124,8 +133,8 @@ async fn drive(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
             }
             continue;
         };
-        let RunResult { reply, written, ready, logged, duration, has_grown, aborted } = result;
-        steps.with(move |router, _| router.handle_worker_changes(ready, logged)).await;
+        let RunResult { reply, written, ready, notices, logged, duration, has_grown, aborted } = result;
+        steps.with(move |router, _| router.handle_worker_changes(ready, notices, logged)).await;
         let owned = Arc::clone(&request);
         match aborted {
             None => {
@@ -137,6 +146,7 @@ async fn drive(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
                     }
                 };
                 steps.with(note).await;
+                steps.mark_answer_unreplicated();
                 return Answer { reply, written, walked: None };
             }
             Some(AbortReason::Needs(needed)) => more.extend(needed),

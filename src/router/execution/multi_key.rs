@@ -46,9 +46,13 @@ impl Router {
         let (random, access) = (self.rng.roll(), self.access(request.silent));
         let mut shards: Vec<&mut Shard> = guards.iter_mut().map(|guard| &mut **guard).collect();
         let locked = Locked::new(&mut shards, node.store.slots_per_shard());
-        let db = Db::new(locked, request.db, self.now.wall, access);
+        let mut db = Db::new(locked, request.db, self.now.wall, access);
         if keys.len() > 1 {
             db.prefetch(&keys[..keys.len().min(PREFETCHED_KEYS)]);
+        }
+        if self.is_sync() {
+            db.remove_expired(keys);
+            db.observe((!finds_keys).then_some(keys));
         }
         let mark = out.mark();
         let left = request.waited.then(|| left_to_try(&db, request.command, request.args, keys));

@@ -36,11 +36,14 @@ impl Before {
         self.log_end
     }
 
-    /// Whether the shard needs [`settle`]: it has changed, or it has keys to report to subscribers or blocked clients. An
-    /// eviction may have left such keys for this command to report.
+    /// Whether the shard needs [`settle`]: it has changed, it has shown an unreplicated write, or it has keys to report to
+    /// subscribers or blocked clients. An eviction may have left such keys for this command to report.
     #[inline]
     pub(super) fn needs_settling(self, shard: &mut Shard) -> bool {
-        self != Self::of(shard) || !shard.core.touched.get_mut().is_empty() || shard.core.has_changed()
+        self != Self::of(shard)
+            || !shard.core.touched.get_mut().is_empty()
+            || shard.core.has_changed()
+            || shard.core.has_observed()
     }
 }
 
@@ -89,8 +92,8 @@ impl LogGroups {
     }
 }
 
-/// Records the changes of a shard before it is unlocked: the new end of its log in `written`, the changed keys of blocked
-/// clients in `waiters`, and the counts of expired keys and fields. Returns whether there is anything to replicate.
+/// Records the changes of a shard before it is unlocked: the new end of its log in `written`, or else the unreplicated
+/// write that commands have seen; the changed keys of blocked clients in `waiters`, and the counts of expired keys and fields. Returns whether there is anything to replicate.
 pub(in crate::router) fn settle(
     node: &Node,
     shard: &mut Shard,
@@ -102,7 +105,7 @@ pub(in crate::router) fn settle(
     if shard.core.has_changed() {
         waiters.add_ready(shard.core.take_changed().into_iter().map(|key| Ready { shard: id, key }));
     }
-    let end = shard.core.log.end();
+    let (end, observed) = (shard.core.log.end(), shard.core.take_observed());
     let mut logged = false;
     if end != before {
         debug_assert!(end > before, "a log only grows under a command");
@@ -112,6 +115,8 @@ pub(in crate::router) fn settle(
             node.store.grown.add(shard.core.id);
             logged = true;
         }
+    } else if let Some(offset) = observed {
+        written.push((shard.core.id, shard.core.epoch, offset));
     }
     if shard.core.expired > 0 {
         node.stats.expired.add(std::mem::take(&mut shard.core.expired).into());

@@ -17,7 +17,7 @@ use crate::{
     },
     env::Now,
     node::Node,
-    router::{ConnKey, LogPositions, Request, Router},
+    router::{ConnKey, LogPositions, Request, Router, gate::Quorum},
     store::{Db, Key, Locked, Role, Shard},
 };
 
@@ -65,7 +65,9 @@ impl Router {
         if command.looks_at_all && self.takes_long(seen.args, command, db, &[key]) {
             return None;
         }
-        if command.flags.has(Flags::WRITE) && self.must_wait_for_replicas(&[key], None) {
+        if command.flags.has(Flags::WRITE)
+            && (self.must_wait_for_replicas(&[key], None) || self.quorum_for(&[key]) != Quorum::Met)
+        {
             return None;
         }
         self.turn.rely_on_lease(true);
@@ -120,7 +122,11 @@ impl Router {
         guard.core.log.begin_group();
         let slots = node.store.slots_per_shard();
         let mut locked = [&mut *guard];
-        let db = Db::new(Locked::new(&mut locked, slots), db, now.wall, access);
+        let mut db = Db::new(Locked::new(&mut locked, slots), db, now.wall, access);
+        if node.store.acks.is_sync() {
+            db.remove_expired(&[key]);
+            db.observe(Some(&[key]));
+        }
         let mut cx = Cx { db, keys: &[key], out, random, limits: &settings.limits, waited: false };
         if command.flags.has(Flags::FAST) || command.flags.has(Flags::WRITE) {
             dispatch::run(handler, &mut cx, args);

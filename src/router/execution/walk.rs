@@ -81,7 +81,8 @@ impl Router {
         });
     }
 
-    /// Visits one shard, and measures how long that takes. Returns no answer if this node does not serve the shard.
+    /// Visits one shard, and measures how long that takes. Returns no answer if this node does not serve the shard,
+    /// or the answer has to wait for replicas.
     fn visit_shard(&mut self, step: OwnedRequest, shard: ShardId) -> (OwnedRequest, Option<Answer>) {
         if !self.is_here(shard) {
             return (step, None);
@@ -89,6 +90,10 @@ impl Router {
         let (began, mut out) = (self.node.clock.boot(), Reply::new(step.resp));
         let executed = self.execute(&step.as_request(), &[], None, &mut out);
         let Executed::Done(written) = executed else { return (step, None) };
+        if self.need_of(step.command, &written, false).is_some() {
+            // As a step, the visit waits at the gate.
+            return (step, None);
+        }
         let walked = Some(self.node.clock.boot().saturating_sub(began));
         (step, Some(Answer { reply: out.into_bytes(), written, walked }))
     }

@@ -122,7 +122,13 @@ impl Router {
                     let request = Arc::clone(&pending.request);
                     bytes = self.take_report(&request.as_request(), bytes);
                 }
-                self.finish(id, Answer { reply: bytes.to_vec(), written, walked: None });
+                let answer = Answer { reply: bytes.to_vec(), written, walked: None };
+                // The owner holds the replies to all other commands itself.
+                if matches!(command.run, Run::Blocking(_)) {
+                    self.finish_when_replicated(id, answer);
+                } else {
+                    self.finish(id, answer);
+                }
             }
             frame::Answer::NotPrimary(_) => self.hold(id),
         }

@@ -126,6 +126,7 @@ impl Router {
                     self.drop_pending(id);
                 }
             }
+            State::Gated => {}
             State::Task(_) => return needs_permit(pending.request.command),
             State::Dispatching | State::Sent(_) | State::InDoubt(_) | State::Unreplicated(_) => return false,
         }
@@ -134,7 +135,7 @@ impl Router {
 
     /// Hands the journal of a closed connection to the node once it has the reply to every request that was run.
     fn finish_closing(&mut self, conn: ConnKey) {
-        if !self.pending.has_requests_of(conn) {
+        if !self.pending.has_requests_of(conn) && !self.holds_replies_for(conn) {
             self.callers.finish_closing(conn, self.shared.journals(), self.now.instant());
         }
     }

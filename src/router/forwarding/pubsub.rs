@@ -6,7 +6,8 @@ use crate::{
     commands::pubsub::{Message, NEWS, Source, heard},
     pubsub::Batch,
     router::{
-        Router,
+        LogPositions, Router,
+        gate::Notice,
         routing::{Answer, Step, Steps},
     },
 };
@@ -43,11 +44,13 @@ impl Router {
         }
     }
 
-    /// Publishes the messages that scripts have deferred until their end.
-    pub(in crate::router) fn publish_deferred(&mut self) {
+    /// Publishes the messages that scripts have deferred until their end, once `written` is replicated.
+    pub(in crate::router) fn publish_deferred(&mut self, written: &LogPositions) {
         self.announce_changes();
         let messages = std::mem::take(&mut self.deferred.messages);
-        self.publish_messages(messages);
+        if !messages.is_empty() {
+            self.notify_when_replicated(written, Notice::Messages(messages));
+        }
     }
 
     /// Publishes messages to the subscribers on all nodes.

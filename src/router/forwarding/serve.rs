@@ -85,8 +85,12 @@ impl Router {
         if let Some(written) = written {
             self.node.stats.served_for_peers.add(1);
             reply.flatten();
-            let answer = frame::Answer::Reply { written, bytes: &reply.bytes };
-            frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+            if let Some(need) = seen.command.and_then(|command| self.need_of(command, &written, false)) {
+                self.hold_reply(ReplyTo::Peer { conn, id: request.id }, reply.bytes.clone(), written, need);
+            } else {
+                let answer = frame::Answer::Reply { written, bytes: &reply.bytes };
+                frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+            }
             if let (Some(nanos), Some(command)) = (self.lap(), seen.command) {
                 self.note_served(conn, command, kept(seen.args), nanos);
             }
@@ -176,8 +180,12 @@ impl Router {
                     Executed::Done(written) => {
                         let mut bytes = reply.into_bytes();
                         self.attach_report(&view, &mut bytes);
-                        let answer = frame::Answer::Reply { written, bytes: &bytes };
-                        frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+                        if let Some(need) = self.need_of_request(reply_to, &view, &written) {
+                            self.hold_reply(reply_to, bytes, written, need);
+                        } else {
+                            let answer = frame::Answer::Reply { written, bytes: &bytes };
+                            frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+                        }
                         return self.note_served_now(conn, command, args);
                     }
                     Executed::NotServing => place = Place::Wait,

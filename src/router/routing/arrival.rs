@@ -44,7 +44,7 @@ impl Arrival {
         }
     }
 
-    pub(super) fn sequence(self) -> u64 {
+    pub(in crate::router) fn sequence(self) -> u64 {
         self.sequence
     }
 
@@ -74,7 +74,7 @@ impl Arrival {
     }
 
     /// Whether the request has been held for too long.
-    pub(super) fn is_overdue(self, now: BootTime) -> bool {
+    pub(in crate::router) fn is_overdue(self, now: BootTime) -> bool {
         now >= self.hold_deadline
     }
 

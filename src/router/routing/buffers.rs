@@ -3,9 +3,9 @@
 use crate::router::{ConnKey, Router};
 
 impl Router {
-    /// Bytes that are allocated for pending requests, for requests that wait to be sent, and for journals.
+    /// Bytes that are allocated for pending requests, for held output, for requests that wait to be sent, and for journals.
     pub fn buffered(&self) -> usize {
-        self.pending.allocated() + self.links.allocated() + self.journal_bytes()
+        self.pending.allocated() + self.gate.allocated() + self.links.allocated() + self.journal_bytes()
     }
 
     /// Frees memory that no request needs any more.

@@ -93,7 +93,7 @@ impl Router {
         self.fence.replace_permit(outer);
         match executed {
             Executed::Done(written) => {
-                self.finish(id, Answer { reply: out.into_bytes(), written, walked: None });
+                self.finish_when_replicated(id, Answer { reply: out.into_bytes(), written, walked: None });
             }
             Executed::NotServing => self.hold(id),
             Executed::Waits => {}
@@ -113,8 +113,8 @@ impl Router {
         self.pending.set_state(id, state)
     }
 
-    /// Whether peers have yet to answer forwarded requests.
+    /// Whether peers have yet to answer forwarded requests, or to acknowledge writes that somebody waits for.
     pub fn awaits_peers(&self) -> bool {
-        self.pending.has_sent()
+        self.pending.has_sent() || self.awaits_acks()
     }
 }

@@ -105,10 +105,10 @@ impl Router {
         self.set_state(id, State::Held);
     }
 
-    /// Whether [`Router::handle_retry`] has work: held requests, waits for replicas, or blocked requests that could not be
+    /// Whether [`Router::handle_retry`] has work: held requests, or blocked requests that could not be
     /// served.
     pub fn has_waiting(&self) -> bool {
-        !self.pending.held().is_empty() || self.waits_for_replicas() || self.waiters.has_unserved()
+        !self.pending.held().is_empty() || self.waiters.has_unserved()
     }
 
     /// The number of held requests, and their bytes.

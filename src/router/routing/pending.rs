@@ -52,6 +52,8 @@ pub(in crate::router) enum State {
     Blocked(Arc<Waiter>),
     /// It waits for replicas to acknowledge writes.
     Unreplicated(Box<Goals>),
+    /// It has run, and its answer waits at the [gate](crate::router::gate).
+    Gated,
     /// It runs as a task.
     Task(Task),
 }
@@ -74,7 +76,9 @@ impl State {
             Self::Sent(sent) => Some(Location::Link(sent.peer)),
             Self::InDoubt(_) => Some(Location::Barrier),
             Self::Task(task) if task.successors() == Successors::Nothing => Some(Location::Barrier),
-            Self::Dispatching | Self::Blocked(_) | Self::Unreplicated(_) | Self::Task(_) => None,
+            Self::Dispatching | Self::Blocked(_) | Self::Unreplicated(_) | Self::Gated | Self::Task(_) => {
+                None
+            }
         }
     }
 }
@@ -318,7 +322,7 @@ impl Table {
         let Some(pending) = self.requests.get_mut(id.0 as usize) else { return state };
         let previous = mem::replace(&mut pending.state, state);
         match &pending.state {
-            State::Dispatching | State::InDoubt(_) => {}
+            State::Dispatching | State::InDoubt(_) | State::Gated => {}
             State::Held => {
                 let other = self.held.insert(pending.arrival.sequence(), id);
                 assert!(other.is_none(), "two requests have the same place in the order");
@@ -342,7 +346,7 @@ impl Table {
     fn leave_state(&mut self, id: PendingId) {
         let Some(pending) = self.requests.get(id.0 as usize) else { return };
         match &pending.state {
-            State::Dispatching | State::InDoubt(_) => {}
+            State::Dispatching | State::InDoubt(_) | State::Gated => {}
             State::Held => {
                 self.held.remove(&pending.arrival.sequence());
                 self.held_bytes -= pending.bytes;
@@ -578,7 +582,11 @@ impl Table {
                     assert_eq!(self.held.get(&pending.arrival.sequence()), Some(&id));
                 }
                 State::Blocked(_) => blocked += 1,
-                State::Sent(_) | State::InDoubt(_) | State::Unreplicated(_) | State::Task(_) => {}
+                State::Sent(_)
+                | State::InDoubt(_)
+                | State::Unreplicated(_)
+                | State::Gated
+                | State::Task(_) => {}
             }
             if let (Some(conn), Some(_)) = (pending.conn, pending.state.location()) {
                 let is_ordered = pending.shards.iter().all(|shard| self.order.contains(conn, *shard));

@@ -73,7 +73,11 @@ impl Router {
                 let is_large = self.settings.stands_out(Kind::LargeReply, reply.len() as u64);
                 let asked = request.filter(|_| is_large).and_then(logged_args);
                 let slow = request.zip(walked).and_then(|(request, nanos)| self.note_walk(request, nanos));
-                self.outbox.push(Output::Reply(Completion { conn, reply_slot, reply, written, asked, slow }));
+                self.outbox.push(Output::Reply(Completion {
+                    asked,
+                    slow,
+                    ..Completion::new(conn, reply_slot, reply, written)
+                }));
             }
             ReplyTo::Peer { conn, id } => {
                 if let Some(request) = request {

@@ -187,6 +187,7 @@ impl Router {
             self.reroute_blocked();
             self.invalidate_moved(&previous);
             self.update_pubsub_peers();
+            self.review_gate();
         }
         self.retry_held();
     }

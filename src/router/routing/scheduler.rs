@@ -196,6 +196,9 @@ impl Router {
         let mut cx = Context::from_waker(Waker::noop());
         loop {
             if let Poll::Ready(answer) = future.as_mut().poll(&mut cx) {
+                if context.is_answer_unreplicated() {
+                    return self.finish_when_replicated(id, answer);
+                }
                 return self.finish(id, answer);
             }
             let Some(call) = context.poll_call() else { break };

@@ -183,6 +183,11 @@ impl Steps {
             .await
     }
 
+    /// Makes the task's answer wait at the [gate](crate::router::gate). The answers of steps have done so already.
+    pub(in crate::router) fn mark_answer_unreplicated(&self) {
+        self.context.mark_answer_unreplicated();
+    }
+
     /// Hands work to the event loop, and returns its reply.
     pub(in crate::router) async fn on_loop(&self, later: Later) -> Answer {
         let number = self.context.start_step();

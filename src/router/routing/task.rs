@@ -118,12 +118,22 @@ pub(super) struct TaskContext {
     /// The task has yielded, and has not been resumed yet.
     is_yielded: Cell<bool>,
     outlives_client: Cell<bool>,
+    /// The task's answer comes from no step, so it has not passed the gate.
+    is_answer_unreplicated: Cell<bool>,
 }
 
 impl TaskContext {
     /// Creates the context of a task whose wait may have been ended already.
     pub(super) fn new(ending: Option<WaitEnd>) -> Self {
         Self { ending: Cell::new(ending), ..Self::default() }
+    }
+
+    pub(super) fn mark_answer_unreplicated(&self) {
+        self.is_answer_unreplicated.set(true);
+    }
+
+    pub(super) fn is_answer_unreplicated(&self) -> bool {
+        self.is_answer_unreplicated.get()
     }
 
     pub(super) fn set_call(&self, call: RouterCall) {

@@ -11,6 +11,7 @@ use ringfort_cluster::lease::BootTime;
 use ringfort_protocol::{Args, Resp};
 
 use super::{
+    Answer,
     pending::{Pending, PendingId, State},
     task::Task,
 };
@@ -122,6 +123,7 @@ impl Router {
         for id in self.pending.client_waits() {
             self.end(id, WaitEnd::Stopped);
         }
+        self.close_gate();
     }
 
     /// Cancels the waiting requests of a client that has disconnected.
@@ -171,6 +173,7 @@ impl Router {
         match pending.state() {
             // The next review of the requests in doubt sees the ending.
             State::Dispatching | State::InDoubt(_) => {}
+            State::Gated => {}
             State::Held if ending == WaitEnd::Served => pending.make_last_attempt(self.now.instant()),
             State::Held => {
                 if let Some(answer) =
@@ -187,7 +190,11 @@ impl Router {
                 let waiter = Arc::clone(waiter);
                 // If another loop has served the request, its reply is on the way.
                 if self.remove_waiter(&waiter) {
-                    self.finish(id, ending.reply(resp).into());
+                    let mut answer = Answer::from(ending.reply(resp));
+                    if ending == WaitEnd::TimedOut {
+                        answer.written = self.unreplicated_for(&waiter);
+                    }
+                    self.finish_when_replicated(id, answer);
                 }
             }
             State::Unreplicated(_) => self.end_replica_wait(id),

@@ -56,11 +56,15 @@ impl Router {
             }
         };
         let mut found = Found::new(scan.count());
-        let mut next = scan.from;
+        let (mut next, mut observed) = (scan.from, LogPositions::new());
         let first = self.node.store.shard_of(next.slot);
         for id in (first.0..self.node.store.shards()).map(ShardId) {
-            let shard = self.node.store.lock(id);
+            let mut shard = self.node.store.lock(id);
             if shard.core.role == Role::Primary {
+                if self.is_sync() {
+                    shard.core.observe(None);
+                    observed.extend(shard.core.take_observed().map(|offset| (id, shard.core.epoch, offset)));
+                }
                 next = scan.visit(&shard, request.db, self.now.wall, next, &mut found);
             } else if request.port == PortKind::Cluster {
                 next = Point { slot: shard.slots().end, hash: 0 };
@@ -78,7 +82,7 @@ impl Router {
         } else {
             found.reply(next, out);
         }
-        Executed::Done(LogPositions::new())
+        Executed::Done(observed)
     }
 }
 

@@ -86,6 +86,9 @@ impl Calls {
     fn check<'a>(&self, router: &mut Router, args: Args<'a>) -> Result<Call<'a>, CommandError> {
         let call = called(args, self.db, self.rules)?;
         self.rights.check_in_script(router, &call)?;
+        if call.command.flags.has(Flags::WRITE) && !self.has_written && router.lacks_replicas(&call) {
+            return Err(CommandError::NoReplicas);
+        }
         let needs_memory = call.command.flags.has(Flags::DENYOOM) && !self.rules.ignores_memory;
         if needs_memory && !self.has_written && router.is_out_of_memory(&call) {
             return Err(CommandError::OutOfMemory);

@@ -101,6 +101,8 @@ fn topology(nodes: usize, version: u64, owner: impl Fn(u16) -> Option<usize>) ->
         replicas: Vec::new(),
         in_sync: owner(shard).map(member).into_iter().collect(),
         successor: None,
+        eligible: Vec::new(),
+        loss_consent: Default::default(),
         changed: Version(version),
     };
     Topology {
@@ -151,7 +153,7 @@ impl Cluster {
                 scripts: Default::default(),
                 libraries: Default::default(),
                 snapshots: Default::default(),
-                acks: AtomicU64::new(0),
+                ack_signal: Default::default(),
                 acked: Default::default(),
                 source: Default::default(),
             };

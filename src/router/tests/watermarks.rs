@@ -39,18 +39,24 @@ impl Cluster {
     fn acknowledge(&self, positions: &[WritePosition]) {
         for (shard, _, offset) in positions {
             let primary = usize::from(shard.0 % 2);
-            self.routers[primary].node.store.lock(*shard).core.acked = vec![(member(1 - primary), *offset)];
+            let epoch = self.routers[primary].topology().shard(*shard).epoch;
+            let acks = self.routers[primary].node.store.acks.of(*shard);
+            acks.forget(member(1 - primary));
+            acks.note(member(1 - primary), epoch, *offset);
         }
     }
 
     /// Has a shard go on from this position in a new epoch.
     fn fail_over_at(&mut self, (shard, _, offset): WritePosition) {
-        self.routers[usize::from(shard.0 % 2)].node.store.lock(shard).core.epoch = Epoch(2);
+        let primary = Arc::clone(&self.routers[usize::from(shard.0 % 2)].node);
+        primary.store.lock(shard).core.epoch = Epoch(2);
         self.change_topology(|agreed| {
             let shard = &mut agreed.shards[usize::from(shard.0)];
             shard.epoch = Epoch(2);
             shard.began.push((Epoch(2), offset));
         });
+        let agreed = primary.topology.load();
+        primary.store.acks.of(shard).lead(&agreed, agreed.shard(shard), 0);
     }
 
     fn be_idle(&mut self, sweeps: usize) {

@@ -63,6 +63,7 @@ impl Verdict {
             Some(Vote::Stale) => Self::Final(Outcome::Stale),
             Some(Vote::Elsewhere) => Self::Final(Outcome::Elsewhere),
             Some(Vote::NoMemory) => Self::Final(Outcome::Refused(CommandError::OutOfMemory)),
+            Some(Vote::NoReplicas) => Self::Final(Outcome::Refused(CommandError::NoReplicas)),
             None if answer.reply.starts_with(b"-UNKNOWN ") => Self::Unknown,
             Some(Vote::Applied) | None => {
                 let text = answer.reply.get(1..).unwrap_or_default().trim_ascii_end();

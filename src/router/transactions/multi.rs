@@ -18,7 +18,7 @@ use super::{
 use crate::{
     commands::{
         CommandError, Gather, Reply, Run, Spread,
-        transactions::request::{Call, Condition, NO_MEMORY, Transaction},
+        transactions::request::{Call, Condition, NO_MEMORY, NO_REPLICAS, Transaction},
     },
     router::{
         LogPositions, OwnedRequest, Request, Router,
@@ -91,6 +91,7 @@ pub(in crate::router) async fn run_multi(steps: Steps, request: Arc<OwnedRequest
                 return steps.run(OwnedRequest::clone(&request)).await;
             }
             Outcome::Refused(CommandError::OutOfMemory) => Err(NO_MEMORY.into()),
+            Outcome::Refused(CommandError::NoReplicas) => Err(NO_REPLICAS.into()),
             Outcome::Refused(error) => Err(error.into()),
         },
         Strategy::Joined(calls, conditions) => {

@@ -27,7 +27,8 @@ use crate::{
         Executed, LogPositions, PendingId, Request, Router,
         blocking::{Goals, Until},
         execution::{Guards, Room, RunContext, settle},
-        routing::{Answer, State},
+        gate::{Need, Quorum},
+        routing::Answer,
     },
     store::{
         Key, Role, Shard,
@@ -63,17 +64,19 @@ impl Router {
         id: Option<PendingId>,
         out: &mut Reply,
     ) -> Executed {
+        // In `sync` mode, a transaction that only reads or that fails may have seen unreplicated writes, too.
+        let is_sync = self.is_sync();
+        let ends_reads = is_sync && matches!(kind, MessageKind::Prepare | MessageKind::Unlock);
+        let may_wait = matches!(
+            kind,
+            MessageKind::Prepare
+                | MessageKind::Commit
+                | MessageKind::Query
+                | MessageKind::Settle
+                | MessageKind::SearchSlots
+        );
         // Only a pending request can wait for replicas.
-        if id.is_none()
-            && matches!(
-                kind,
-                MessageKind::Prepare
-                    | MessageKind::Commit
-                    | MessageKind::Query
-                    | MessageKind::Settle
-                    | MessageKind::SearchSlots
-            )
-        {
+        if id.is_none() && (may_wait || ends_reads) {
             return Executed::Waits;
         }
         let node = Arc::clone(&self.node);
@@ -105,27 +108,24 @@ impl Router {
             node.acked.notify_waiters();
         }
         let reply = reply.into_bytes();
-        match timing {
-            Timing::NotYet => Executed::NotServing,
+        let need = match timing {
+            Timing::NotYet => return Executed::NotServing,
+            Timing::OnceReplicated if is_sync && kind == MessageKind::Prepare => Need::Write,
+            Timing::OnceReplicated => Need::Read,
+            Timing::Now if ends_reads => Need::Read,
             Timing::Now | Timing::Granted => {
                 out.extend(reply);
-                Executed::Done(written)
+                return Executed::Done(written);
             }
-            Timing::OnceReplicated => {
-                let pending = id.expect("a request that waits for replicas is in the table");
-                if kind == MessageKind::Commit && written.is_empty() {
-                    // The part was applied earlier, and WAIT needs a position that covers it.
-                    written.push(position);
-                }
-                let until = Until::InSync(Answer { reply, written, walked: None });
-                self.set_state(
-                    pending,
-                    State::Unreplicated(Goals { until, shards: smallvec![position] }.into()),
-                );
-                self.check_replicas(pending);
-                Executed::Waits
-            }
+        };
+        if kind == MessageKind::Commit && written.is_empty() {
+            // The part was applied earlier, and WAIT needs a position that covers it.
+            written.push(position);
         }
+        let until = Until::InSync(Answer { reply, written, walked: None }, need);
+        let pending = id.expect("a request that waits for replicas is in the table");
+        self.wait_for_replicas(pending, Goals { until, shards: smallvec![position] });
+        Executed::Waits
     }
 
     fn handle_message<'g>(
@@ -202,6 +202,11 @@ impl Router {
         let table = guards[0].core.transactions.get_or_insert_default();
         if table.prepared(id).is_some() || table.applied(id).is_some() {
             return Some(Vote::Yes);
+        }
+        match self.quorum_of(guards[0].core.id) {
+            Quorum::Later if !options.only_reads => return None,
+            Quorum::Missing if !options.only_reads => return Some(Vote::NoReplicas),
+            _ => {}
         }
         let held = held_by(options, part, node.store.hash_seed);
         let vote = self.admit(&mut guards[0], prepare, &held)?;
@@ -320,8 +325,11 @@ impl Router {
             out.error(&UNREADABLE);
             return Timing::Now;
         };
-        let mut context =
-            RunContext { are_effects: options.are_effects, ..RunContext::new(options.now, options.random) };
+        let mut context = RunContext {
+            are_effects: options.are_effects,
+            is_durable: true,
+            ..RunContext::new(options.now, options.random)
+        };
         let mut replies = Reply::new(if options.resp3 { Resp::V3 } else { Resp::V2 });
         replies.array(part.calls.len());
         for call in &part.calls {

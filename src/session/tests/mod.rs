@@ -167,6 +167,7 @@ fn what_the_loop_does_for_a_session_blocks_it_until_the_answer() {
         written: LogPositions::new(),
         asked: None,
         slow: None,
+        stage: Stage::Answered,
     };
     bench.session.complete(completion, &mut bench.router);
     assert_eq!(bench.receive(rest), ("", "+OK +PONG ".to_owned()));
@@ -214,6 +215,7 @@ fn commands_stand_out_by_their_bytes_and_by_those_of_their_replies() {
         written: LogPositions::new(),
         asked,
         slow: None,
+        stage: Stage::Answered,
     };
     bench.session.complete(completion, &mut bench.router);
     assert_eq!(entries(Kind::LargeReply)[1], (50_000, "KEYS".to_owned()));
@@ -273,7 +275,8 @@ fn a_server_that_follows_is_sent_the_stream_alone() {
     };
     assert!(matches!(later, Later::Feed { reply, .. } if reply.is_empty()));
     let (reply, written) = (Vec::new(), LogPositions::new());
-    let completion = Completion { conn: 1, reply_slot, reply, written, asked: None, slow: None };
+    let completion =
+        Completion { conn: 1, reply_slot, reply, written, asked: None, slow: None, stage: Stage::Answered };
     bench.session.complete(completion, &mut bench.router);
     let replica = node.clients.replicas.get(bench.session.client.shared.id).unwrap();
     let post = Post { bytes: b"+data\r\n".to_vec(), shared: Vec::new() };
@@ -456,8 +459,15 @@ fn commands_are_counted_with_what_came_of_them() {
         let reply_slot = bench.session.output.reserve_slot(false, command, 0);
         bench.router.tally().call(command.number, 0);
         let reply = reply.as_bytes().to_vec();
-        let completion =
-            Completion { conn: 1, reply_slot, reply, written: LogPositions::new(), asked: None, slow: None };
+        let completion = Completion {
+            conn: 1,
+            reply_slot,
+            reply,
+            written: LogPositions::new(),
+            asked: None,
+            slow: None,
+            stage: Stage::Answered,
+        };
         bench.session.complete(completion, &mut bench.router);
         assert_eq!(counted("set"), outcome);
     }

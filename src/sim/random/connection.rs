@@ -6,12 +6,20 @@ use fastrand::Rng;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 
-use super::{Run, fail, one_of};
+use super::{Run, fail, one_of, setup::Mode};
 use crate::sim::{Client, Value, sleep};
 
 /// Errors which promise that the command had no effect.
-const REFUSALS: &[&str] =
-    &["CLUSTERDOWN", "TRYAGAIN", "OOM", "UNBLOCKED", "EXECABORT", "LOADING", "ERR Two nodes failed"];
+const REFUSALS: &[&str] = &[
+    "CLUSTERDOWN",
+    "TRYAGAIN",
+    "NOREPLICAS",
+    "OOM",
+    "UNBLOCKED",
+    "EXECABORT",
+    "LOADING",
+    "ERR Two nodes failed",
+];
 
 /// How long a request of the operator or of a check may take.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -110,6 +118,10 @@ pub(super) async fn clients(run: &Run, count: usize, session: impl AsyncFn(&mut 
         while !run.is_over.get() {
             let node = one_of(&mut random, &run.members());
             if let Some(mut connection) = Connection::open(run, node, random.fork()).await {
+                if run.setup.mode == Mode::SomeConnections && random.bool() {
+                    let asked = connection.pipeline(vec![command(&["CLIENT", "SYNC-WRITES", "ON"])]).await;
+                    connection.syncs_writes = asked[0].is_acknowledged();
+                }
                 session(&mut connection).await;
             }
             sleep(random.u64(5..50)).await;
@@ -129,6 +141,8 @@ pub(super) struct Connection<'a> {
     patience: Duration,
     /// Whether it uses the keys of its own node, so that it keeps working while that node is cut off.
     prefers_local_keys: bool,
+    /// Whether it has asked for synchronous writes.
+    syncs_writes: bool,
     is_broken: bool,
 }
 
@@ -145,6 +159,7 @@ impl<'a> Connection<'a> {
             opened: run.stamp(),
             patience,
             prefers_local_keys,
+            syncs_writes: false,
             is_broken: false,
         })
     }
@@ -241,7 +256,11 @@ impl<'a> Connection<'a> {
         let length = one_of(&mut self.random, &[1, 1, 1, 2, 4]);
         let commands = (0..length).map(|_| draw(self)).collect();
         let mut operations = self.pipeline(commands).await;
-        if self.run.setup.replicas > 0 && self.random.u8(..3) == 0 {
+        if self.syncs_writes {
+            for operation in operations.iter_mut().filter(|operation| operation.is_acknowledged()) {
+                operation.confirmed = Some((operation.sent, 1));
+            }
+        } else if self.run.setup.replicas > 0 && self.random.u8(..3) == 0 {
             if self.random.u8(..16) == 0 {
                 sleep(400).await;
             }

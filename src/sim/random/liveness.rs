@@ -59,13 +59,13 @@ pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
     };
     let shards: Vec<ShardId> = (0..run.setup.shards).map(ShardId).filter(has_copy).collect();
     run.record(format_args!("nodes {healthy:?} must serve {} shards", shards.len()));
-    write_to(run, &healthy, &shards, "service with a quorum").await;
+    write_to(run, &healthy, &shards, &["OOM", "NOREPLICAS"], "service with a quorum").await;
 }
 
 /// Checks that every node serves every shard, and that no key stays reserved. Clients must have stopped.
 pub(super) async fn check_after_healing(run: &Run) {
     let shards: Vec<ShardId> = (0..run.setup.shards).map(ShardId).collect();
-    write_to(run, &run.members(), &shards, "service after healing").await;
+    write_to(run, &run.members(), &shards, &["OOM"], "service after healing").await;
     let is_reserved = |shard: &&ShardId| {
         let mut nodes = run.members().into_iter().filter_map(|node| run.cluster.state(node));
         nodes.any(|node| node.store.lock(**shard).core.is_any_held())
@@ -79,8 +79,8 @@ pub(super) async fn check_after_healing(run: &Run) {
     }
 }
 
-/// Writes to each of the shards through each of the nodes.
-async fn write_to(run: &Run, nodes: &[usize], shards: &[ShardId], check: &str) {
+/// Writes to each of the shards through each of the nodes. A reply with one of the `excuses` counts as service.
+async fn write_to(run: &Run, nodes: &[usize], shards: &[ShardId], excuses: &[&str], check: &str) {
     let write = async |node: usize, shard: ShardId| {
         let mut keys = (0..).map(|number: u32| format!("probe:{number}"));
         let key = keys.find(|key| run.shard_of(key) == shard).expect("every shard has keys");
@@ -88,7 +88,10 @@ async fn write_to(run: &Run, nodes: &[usize], shards: &[ShardId], check: &str) {
         let retries = async {
             loop {
                 last = ask(run, node, &["SET", &key, "1"]).await;
-                if last.as_ref().is_some_and(|reply| *reply == "OK" || reply.is_error("OOM")) {
+                if last
+                    .as_ref()
+                    .is_some_and(|reply| *reply == "OK" || excuses.iter().any(|code| reply.is_error(code)))
+                {
                     break;
                 }
                 sleep(50).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{
     faults::Kind::{self, *},
     setup::{
-        Setup,
+        Mode, Setup,
         Severity::{self, *},
     },
     simulate,
@@ -18,7 +18,7 @@ use super::{
 /// A mistake must be caught within this many seeds.
 const SEEDS: u64 = 40;
 
-fn assert_caught(mistake: &'static str, workload: Workload, severity: Severity, faults: &[Kind]) {
+fn assert_caught(mistake: &'static str, mode: Mode, workload: Workload, severity: Severity, faults: &[Kind]) {
     let setup = |seed| Setup {
         size: 3,
         shards: 8,
@@ -34,6 +34,8 @@ fn assert_caught(mistake: &'static str, workload: Workload, severity: Severity, 
         severity,
         workloads: vec![workload],
         faults: faults.to_vec(),
+        mode,
+        writes_without_replicas: false,
         ..Setup::draw(seed)
     };
     let Some(failure) = (0..SEEDS).find_map(|seed| simulate(seed, setup(seed), Some(mistake)).err()) else {
@@ -47,15 +49,16 @@ fn assert_caught(mistake: &'static str, workload: Workload, severity: Severity, 
 
 /// Defines a test for each mistake, with its name.
 macro_rules! mistakes {
-    ($($name:ident: $workload:expr, $severity:expr, $faults:expr;)*) => {$(
+    ($mode:expr => $($name:ident: $workload:expr, $severity:expr, $faults:expr;)*) => {$(
         #[test]
         fn $name() {
-            assert_caught(stringify!($name), $workload, $severity, &$faults);
+            assert_caught(stringify!($name), $mode, $workload, $severity, &$faults);
         }
     )*};
 }
 
 mistakes! {
+    Mode::Async =>
     serve_without_lease: Registers, Tolerable, [Isolate];
     overlong_lease: Registers, Tolerable, [Isolate];
     switch_without_seal: Logs, Gentle, [Drain, Join];
@@ -72,4 +75,10 @@ mistakes! {
     resend_executed_writes: Logs, Gentle, [Reset];
     drop_invalidation: Tracking, Gentle, [Jitter];
     repeat_messages: Messages, Gentle, [Reset];
+}
+
+mistakes! {
+    Mode::Sync =>
+    reply_before_acknowledgement: Counters, Tolerable, [Isolate];
+    read_unreplicated_write: Registers, Tolerable, [Isolate];
 }

@@ -40,7 +40,11 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use ringfort_cluster::{SLOTS, ShardId};
 
-use self::{faults::Conditions, promises::Promises, setup::Setup};
+use self::{
+    faults::Conditions,
+    promises::Promises,
+    setup::{Mode, Setup},
+};
 use super::{Cluster, Report, now, sleep, spawn, try_run};
 use crate::{env, runtime::lock::lock};
 
@@ -157,16 +161,21 @@ async fn play(seed: u64, setup: Setup, mistake: Option<&'static str>, journal: J
     });
     run.conditions.apply(&run);
     operator::heal(&run).await;
+    if run.setup.mode == Mode::Sync {
+        run.promises.borrow_mut().begin_sync(Duration::ZERO);
+    }
     mistake.into_iter().for_each(env::sim::make_mistake);
 
     let observer = spawn(observer::observe(Rc::clone(&run)));
     let supervisor = spawn(operator::supervise(Rc::clone(&run)));
+    let switcher = spawn(operator::switch_modes(Rc::clone(&run)));
     let start = |workload: &workloads::Workload| spawn(workload.run(Rc::clone(&run)));
     let workloads: Vec<_> = run.setup.workloads.iter().map(start).collect();
     sleep(700).await;
     episodes::play(&run).await;
     run.is_over.set(true);
 
+    switcher.await;
     join_all(workloads).await;
     liveness::check_after_healing(&run).await;
     observer::compare_all_copies(&run);

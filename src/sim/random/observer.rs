@@ -28,6 +28,10 @@ pub(super) async fn observe(run: Rc<Run>) {
         let (nodes, now) = (running(&run), run.stamp());
         let newest = nodes.iter().map(|(_, node)| node.topology.load_full()).max_by_key(|seen| seen.version);
         if let Some(newest) = newest.filter(|newest| newest.version > topology.version) {
+            if topology.is_sync() && !newest.is_sync() {
+                // A request that got no reply may take effect late.
+                run.promises.borrow_mut().end_sync(sampled);
+            }
             note_deaths(&run, &topology, &newest, sampled, now);
             note_failovers(&run, &topology, &newest, &served, now);
             topology = newest;

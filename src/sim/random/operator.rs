@@ -2,9 +2,9 @@
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use ringfort_cluster::{NodeId, NodeState, Topology, Version};
+use ringfort_cluster::{LossConsent, NodeId, NodeState, Topology, Version};
 
-use super::{Run, connection::ask, fail};
+use super::{Run, connection::ask, fail, one_of, setup::Mode};
 use crate::{
     env::sim::process,
     node::Node,
@@ -17,6 +17,48 @@ const HEALS_WITHIN: Duration = Duration::from_secs(150);
 
 /// Clients slow down when healing takes longer than this.
 const BUSY_FOR: Duration = Duration::from_secs(2);
+
+/// How long shards may wait for consent in a cluster without faults before the operator gives it.
+const CONSENTS_AFTER: Duration = Duration::from_secs(5);
+
+/// Switches the replication mode back and forth until the run is over, if the run does that.
+pub(super) async fn switch_modes(run: Rc<Run>) {
+    if run.setup.mode != Mode::Switched {
+        return;
+    }
+    let mut random = run.fork();
+    for mode in ["sync", "async"].into_iter().cycle() {
+        sleep(one_of(&mut random, &[20, 300, 1_000, 2_500])).await;
+        if run.is_over.get() {
+            return;
+        }
+        run.promises.borrow_mut().end_sync(run.stamp());
+        let reply =
+            ask(&run, one_of(&mut random, &run.members()), &["CONFIG", "SET", "replication-mode", mode])
+                .await;
+        run.record(format_args!("replication-mode {mode}: {reply:?}"));
+        if mode == "sync" && reply.is_some_and(|reply| reply == "OK") && run.cluster.topology().is_sync() {
+            run.promises.borrow_mut().begin_sync(run.stamp());
+        }
+    }
+}
+
+/// Accepts the loss for the shards that wait. That must not be needed while a copy with all acknowledged writes lives, nor
+/// after failures that the replicas should have covered.
+async fn accept_loss(run: &Run, states: &[Arc<Node>]) {
+    let topology = run.cluster.topology();
+    for (id, shard) in topology.shards().filter(|(_, shard)| shard.loss_consent == LossConsent::Awaited) {
+        let has_copy = |node: &Arc<Node>| {
+            shard.eligible.contains(&node.id) && node.store.lock(id).core.role == Role::Replica
+        };
+        if states.iter().any(has_copy) || run.promises.borrow().is_tolerable() {
+            fail("needless loss", format_args!("shard {id} waits for the operator: {shard:?}"));
+        }
+        run.promises.borrow_mut().note_consent(id, run.stamp());
+    }
+    run.record("the operator accepts the loss");
+    ask(run, run.members()[0], &["RINGFORT", "ACCEPT-LOSS"]).await;
+}
 
 /// Restarts the members that have exited by themselves, as they do when their disk is full.
 pub(super) async fn supervise(run: Rc<Run>) {
@@ -73,8 +115,18 @@ pub(super) async fn voters(run: &Run, seen_by: usize) -> Option<Vec<usize>> {
 
 /// Waits until the cluster consists of its members, and every shard has all its copies. No fault may be in force.
 pub(super) async fn heal(run: &Run) {
-    let (began, mut healthy_at) = (now(), None);
+    let (began, mut healthy_at, mut unchanged) = (now(), None, (Version(0), now()));
     loop {
+        if let Ok(states) = states(run) {
+            let topology = run.cluster.topology();
+            let waiting = topology.shards.iter().filter(|shard| shard.primary.is_none());
+            let changed = waiting.map(|shard| shard.changed).max().unwrap_or(Version(0));
+            if changed != unchanged.0 || states.iter().any(|node| !topology.is_alive(node.member())) {
+                unchanged = (changed, now());
+            } else if topology.awaiting_consent() > 0 && now() > unchanged.1 + CONSENTS_AFTER {
+                accept_loss(run, &states).await;
+            }
+        }
         match health(run).await {
             Ok(version) if healthy_at.replace(version) == Some(version) => break,
             Ok(_) => {}

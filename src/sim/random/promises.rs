@@ -1,7 +1,8 @@
 //! Decides which acknowledged writes must survive the failures that a run has seen.
 //!
 //! Only a failover of its shard can undo a write. In a gentle episode, not even that may. In an episode with no more
-//! failures than replicas, it may undo only recent writes that `WAIT` has not confirmed for that many replicas.
+//! failures than replicas, it may undo only recent writes that `WAIT` has not confirmed for that many replicas. In `sync`
+//! mode it undoes nothing that was written or read in that mode, unless the operator has accepted the loss.
 
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
@@ -45,6 +46,10 @@ pub(super) struct Promises {
     failovers: Vec<(ShardId, Window)>,
     /// The ends of incarnations.
     deaths: Vec<Window>,
+    /// The periods in which all nodes were certainly in `sync` mode. The last one may end at [`Duration::MAX`].
+    sync_periods: Vec<Window>,
+    /// When the operator has accepted a loss for a shard.
+    consents: Vec<(ShardId, Duration)>,
 }
 
 /// Recording.
@@ -56,6 +61,25 @@ impl Promises {
     /// Whether no node may fail at the moment.
     pub(super) fn is_gentle(&self) -> bool {
         self.episodes.last().is_none_or(|episode| episode.is_gentle)
+    }
+
+    /// Whether the replicas must cover the failures of the current episode.
+    pub(super) fn is_tolerable(&self) -> bool {
+        self.episodes.last().is_none_or(Episode::is_tolerable)
+    }
+
+    pub(super) fn begin_sync(&mut self, at: Duration) {
+        self.sync_periods.push(at..=Duration::MAX);
+    }
+
+    pub(super) fn end_sync(&mut self, at: Duration) {
+        if let Some(period) = self.sync_periods.last_mut() {
+            *period = *period.start()..=at.min(*period.end());
+        }
+    }
+
+    pub(super) fn note_consent(&mut self, shard: ShardId, at: Duration) {
+        self.consents.push((shard, at));
     }
 
     pub(super) fn note_failover(&mut self, shard: ShardId, window: Window) {
@@ -89,19 +113,34 @@ impl Promises {
             .filter(|episode| !episode.is_gentle)
     }
 
+    /// Since when the cluster has been in `sync` mode at a failover, if that protects the shard.
+    fn protected_since(&self, shard: ShardId, window: &Window) -> Option<Duration> {
+        let has_consent = self.consents.iter().any(|(of, at)| *of == shard && window.contains(at));
+        let covers = |period: &&Window| period.contains(window.start()) && period.contains(window.end());
+        self.sync_periods.iter().find(covers).filter(|_| !has_consent).map(|period| *period.start())
+    }
+
     /// The failovers of a shard that may undo writes.
     pub(super) fn failovers(&self, shard: ShardId) -> impl Iterator<Item = &Window> {
         let of_shard = self.failovers.iter().filter(move |(of, _)| *of == shard);
-        of_shard.map(|(_, window)| window).filter(|window| self.excusing(window).is_some())
+        of_shard.map(|(_, window)| window).filter(move |window| {
+            // Writes from before the switch have reached the replicas if the cluster was healthy in between.
+            let undoes_nothing = |episode: &Episode| {
+                self.protected_since(shard, window)
+                    .is_some_and(|since| since + REPLICATION_LAG < episode.began)
+            };
+            self.excusing(window).is_some_and(|episode| !undoes_nothing(episode))
+        })
     }
 
     /// Whether an acknowledged write to this shard must never be undone.
     pub(super) fn is_durable(&self, shard: ShardId, write: &Operation) -> bool {
         // WAIT must not confirm a write that an earlier failover has undone.
         let since = write.confirmed.map_or(write.sent, |(asked, _)| asked);
-        self.failovers(shard)
-            .filter(|window| *window.end() >= since)
-            .all(|window| self.excusing(window).is_some_and(|episode| episode.preserves(write)))
+        self.failovers(shard).filter(|window| *window.end() >= since).all(|window| {
+            self.protected_since(shard, window).is_some_and(|since| since < write.sent)
+                || self.excusing(window).is_some_and(|episode| episode.preserves(write))
+        })
     }
 
     /// How many nodes died while an operation was pending.
@@ -113,10 +152,14 @@ impl Promises {
 
     /// Until when every transaction must be whole: a shard that loses all its copies loses its part.
     pub(super) fn atomic_until(&self) -> Duration {
-        self.episodes
-            .iter()
-            .find(|episode| !episode.is_tolerable())
-            .map_or(Duration::MAX, |first| first.began)
+        let first = match self.sync_periods.first() {
+            Some(period) if *period == (Duration::ZERO..=Duration::MAX) => self
+                .consents
+                .first()
+                .and_then(|(_, at)| self.episodes.iter().rfind(|episode| episode.began <= *at)),
+            _ => self.episodes.iter().find(|episode| !episode.is_tolerable()),
+        };
+        first.map_or(Duration::MAX, |first| first.began)
     }
 
     /// The failovers of a shard, for the report of a failure.

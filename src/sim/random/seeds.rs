@@ -7,6 +7,7 @@
 //! | `RINGFORT_TEST_SEEDS` | runs this many seeds |
 //! | `RINGFORT_TEST_SECONDS` | runs seeds for this long in real time |
 //! | `RINGFORT_TEST_FIRST_SEED` | starts with this seed |
+//! | `RINGFORT_TEST_MODES` | draws only these replication modes, as in `sync,switched`; a replay needs it, too |
 
 use std::{
     io::{self, Write},

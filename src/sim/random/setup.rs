@@ -23,6 +23,42 @@ pub(super) enum Severity {
     Unlimited,
 }
 
+/// Which writes wait for replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Async,
+    /// Those of some connections.
+    SomeConnections,
+    /// All, while the operator has switched `sync` mode on.
+    Switched,
+    Sync,
+}
+
+impl Mode {
+    /// Draws one of the modes that `RINGFORT_TEST_MODES` lists, or of all.
+    fn draw(random: &mut Rng) -> Self {
+        let all = [
+            Self::Async,
+            Self::Async,
+            Self::Async,
+            Self::SomeConnections,
+            Self::Switched,
+            Self::Switched,
+            Self::Sync,
+            Self::Sync,
+        ];
+        let listed = std::env::var("RINGFORT_TEST_MODES").map(|modes| modes.to_ascii_lowercase());
+        let is_listed = |mode: &Self| {
+            listed.as_ref().map_or(true, |modes| {
+                modes.split(',').any(|name| name == format!("{mode:?}").to_ascii_lowercase())
+            })
+        };
+        let modes: Vec<Self> = all.into_iter().filter(is_listed).collect();
+        assert!(!modes.is_empty(), "RINGFORT_TEST_MODES lists async, someconnections, switched or sync");
+        one_of(random, &modes)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
     pub(super) size: usize,
@@ -46,6 +82,9 @@ pub(super) struct Setup {
     pub(super) severity: Severity,
     pub(super) workloads: Vec<Workload>,
     pub(super) faults: Vec<Kind>,
+    pub(super) mode: Mode,
+    /// Whether `min-replicas-to-write` is 0 in `sync` mode, too.
+    pub(super) writes_without_replicas: bool,
 }
 
 impl Setup {
@@ -76,6 +115,8 @@ impl Setup {
             severity,
             workloads: subset(random, Workload::ALL, 3),
             faults,
+            mode: Mode::draw(random),
+            writes_without_replicas: random.u8(..4) == 0,
         }
     }
 
@@ -87,6 +128,12 @@ impl Setup {
         );
         if let Some(policy) = self.policy {
             line += &format!(" --maxmemory {MAXMEMORY} --maxmemory-policy {policy}");
+        }
+        if self.mode == Mode::Sync {
+            line += " --replication-mode sync";
+        }
+        if self.writes_without_replicas {
+            line += " --min-replicas-to-write 0";
         }
         let save = ["--save", "2 1"].into_iter().filter(|_| self.saves);
         line.split(' ').chain(save).map(String::from).collect()

@@ -15,5 +15,7 @@ mod order;
 mod replacement;
 mod script_groups;
 mod stops;
+mod sync_failover;
+mod sync_replies;
 mod transactions;
 mod wait;

@@ -223,6 +223,22 @@ fn the_invalidation_for_an_own_write_precedes_later_replies() {
 }
 
 #[test]
+fn the_invalidation_for_an_own_transaction_precedes_later_replies_in_sync_mode() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &["--replication-mode", "sync"]).await;
+        let key = cluster
+            .find_key("cached", |key| cluster.primary_of(key) == Some(1) && cluster.replicas_of(key) == [2]);
+        let (mut client, other) = (cluster.connect(0).await, key_on(&cluster, 0, "other"));
+        let setup =
+            ["HELLO 3".into(), "CLIENT TRACKING ON".into(), format!("SET {other} v"), format!("GET {key}")];
+        pipeline(&mut client, &setup).await;
+        delay(1, 2);
+        send(&mut client, &[format!("RENAME {other} {key}"), "PING".into()]).await;
+        assert_eq!(receive(&mut client, 3).await[2], "PONG");
+    });
+}
+
+#[test]
 fn strict_write_order_holds_for_plain_writes() {
     sim::run(1, async || {
         let cluster = Cluster::of(3, &[]).await;

@@ -3,13 +3,15 @@
 // Prints {"added": number} for each job that a replica has too, {"refused": why} for one whose adding failed, and
 // {"done": number}. {"error": what} is what BullMQ tells of and gets over by itself.
 //
-// usage: node bullmq_steady.mjs HOST PORT OTHER_PORT PREFIX   all keys of the queue begin with the prefix
+// usage: node bullmq_steady.mjs HOST PORT OTHER_PORT PREFIX MODE
+//
+// All keys of the queue begin with the prefix. MODE is the replication mode: with `sync`, no WAIT is sent.
 
 import { Queue, Worker } from "bullmq";
 import { Redis } from "ioredis";
 import { address } from "./steps.js";
 
-const prefix = process.argv[5];
+const [prefix, mode] = process.argv.slice(5);
 const print = (what) => process.stdout.write(JSON.stringify(what) + "\n");
 // WAIT is about the writes of its own connection, so the queue is given this one.
 const client = new Redis(address);
@@ -22,7 +24,7 @@ process.stdin.on("end", () => { adding = false; }).resume();
 for (let number = 0; adding; number += 1) {
   try {
     await queue.add("job", { number });
-    if (await client.wait(1, 100) >= 1) print({ added: number });
+    if (mode === "sync" || await client.wait(1, 100) >= 1) print({ added: number });
   } catch ({ message }) {
     print({ refused: message });
   }

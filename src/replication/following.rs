@@ -1,0 +1,218 @@
+//! Drives the replica's end of a replication link: reads the primary's messages into a [`Sink`], and answers.
+//!
+//! Log messages are acknowledged lazily: at once if the primary asks for it, and otherwise within [`ACK_DELAY`].
+
+use std::{io, pin::pin, rc::Rc, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{Notify, mpsc},
+    time::Instant,
+};
+
+use super::{
+    BUSY_PAUSE, Buffer,
+    budgets::Grantor,
+    pace::{self, Pace},
+    read,
+    sink::{Received, Sink},
+    take_off,
+    wire::{self, Kind, Message},
+};
+use crate::{bus::Stream, node::Node, runtime::tasks, tls::Detached};
+
+/// How long an acknowledgement that nobody waits for may be delayed.
+const ACK_DELAY: Duration = Duration::from_millis(5);
+
+/// After this many bytes of messages, other tasks of the event loop get a turn.
+const YIELD_BYTES: usize = 4 << 10;
+
+/// The state of one connection from a primary.
+struct Follower {
+    node: Arc<Node>,
+    pace: Rc<Pace>,
+    sink: Sink,
+    grantor: Option<Grantor>,
+    budget_due: Arc<Notify>,
+    /// The bytes that were read.
+    bytes_read: u64,
+    /// The bytes that were reported as read, if the primary takes such reports.
+    bytes_reported: Option<u64>,
+    /// Whether the primary requests the acknowledgements that it waits for.
+    is_lazy: bool,
+    /// Whether the primary is to be answered at the end of this batch of messages.
+    must_answer: bool,
+    /// The next message is for a shard that is locked. Nothing more is read until the shard has taken it.
+    is_held_up: bool,
+    /// Time that went into copies since the last rest.
+    worked: Duration,
+    rests_until: Option<Instant>,
+}
+
+/// Follows each primary whose connection is handed to this event loop.
+pub(super) async fn accept(
+    node: Arc<Node>,
+    buffer: Buffer,
+    pace: Rc<Pace>,
+    mut primaries: mpsc::UnboundedReceiver<Detached>,
+) {
+    while let Some(stream) = primaries.recv().await {
+        let following = follow(Arc::clone(&node), Rc::clone(&buffer), Rc::clone(&pace), stream);
+        tasks::local("following", async move {
+            if let Err(error) = following.await {
+                tracing::debug!(%error, "a primary's connection ended");
+            }
+        });
+    }
+}
+
+/// Applies what a primary sends until its connection ends.
+pub(super) async fn follow(
+    node: Arc<Node>,
+    buffer: Buffer,
+    pace: Rc<Pace>,
+    stream: Detached,
+) -> io::Result<()> {
+    let stream = Stream::new(stream.attach()?);
+    let mut this = Follower::new(node, pace);
+    let (mut input, mut since_yield) = (Vec::new(), 0);
+    let (mut ack_timer, mut is_ack_delayed) = (pin!(tokio::time::sleep(ACK_DELAY)), false);
+    loop {
+        tokio::select! {
+            ready = stream.readable(), if !this.is_held_up && this.rests_until.is_none() => {
+                ready?;
+                let before = input.len();
+                read(&stream, &buffer, &mut input)?;
+                this.bytes_read += (input.len() - before) as u64;
+            }
+            ready = stream.writable(), if !this.sink.out.is_empty() => ready?,
+            () = tokio::time::sleep(BUSY_PAUSE), if this.is_held_up => {}
+            () = this.budget_due.notified() => {}
+            () = rest(this.rests_until), if this.rests_until.is_some() => this.rests_until = None,
+            () = &mut ack_timer, if is_ack_delayed => (this.must_answer, is_ack_delayed) = (true, false),
+        }
+        let used = this.handle_input(&input)?;
+        take_off(&mut input, used);
+        // The primary hears of the progress of a large message before it is complete.
+        this.must_answer |= !input.is_empty();
+        if !this.answer() && used > 0 && !is_ack_delayed {
+            ack_timer.as_mut().reset(Instant::now() + ACK_DELAY);
+            is_ack_delayed = true;
+        }
+        this.sink.out.send(|bytes| stream.try_write(bytes))?;
+        // A primary that never pauses would keep everything else on this loop waiting.
+        since_yield += used;
+        if since_yield >= YIELD_BYTES || !input.is_empty() {
+            since_yield = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+impl Follower {
+    fn new(node: Arc<Node>, pace: Rc<Pace>) -> Self {
+        let mut sink = Sink::new(Arc::clone(&node));
+        wire::put_hello(sink.out.tail(), node.member());
+        Self {
+            node,
+            pace,
+            sink,
+            grantor: None,
+            budget_due: Arc::default(),
+            bytes_read: 0,
+            bytes_reported: None,
+            is_lazy: false,
+            must_answer: false,
+            is_held_up: false,
+            worked: Duration::ZERO,
+            rests_until: None,
+        }
+    }
+
+    /// Handles the complete messages in `input`, up to a locked shard or a rest. Returns how many bytes they take.
+    fn handle_input(&mut self, input: &[u8]) -> io::Result<usize> {
+        self.is_held_up = false;
+        self.sink.begin();
+        let (mut used, mut looked_at) = (0, 0);
+        while self.rests_until.is_none()
+            && let Some((message, len)) = wire::split(&input[used..]).map_err(io::Error::other)?
+        {
+            if used >= looked_at {
+                looked_at = used + self.sink.look_ahead(&input[used..]);
+            }
+            let copied_from = (message.kind == Kind::CopyRecords).then(Instant::now);
+            match self.handle_message(&message) {
+                Received::Taken => used += len,
+                Received::Later => {
+                    self.is_held_up = true;
+                    break;
+                }
+                Received::Nonsense => return Err(io::Error::other("an unexpected message from a primary")),
+            }
+            self.must_answer |= !matches!(message.kind, Kind::Records | Kind::Usage);
+            if let Some(from) = copied_from {
+                self.worked += from.elapsed();
+                if self.worked >= pace::STEP {
+                    self.rests_until =
+                        Some(self.pace.next_step(Instant::now(), std::mem::take(&mut self.worked)));
+                }
+            }
+        }
+        Ok(used)
+    }
+
+    fn handle_message(&mut self, message: &Message<'_>) -> Received {
+        match (message.kind, &self.grantor) {
+            (Kind::Hello, None) if wire::hello(message).is_some() => {
+                self.greet(message);
+                Received::Taken
+            }
+            (Kind::Usage, Some(grantor)) => wire::usage(message).map_or(Received::Nonsense, |usage| {
+                grantor.receive(usage);
+                Received::Taken
+            }),
+            (Kind::AckNow, _) => Received::Taken,
+            _ => self.sink.receive(message),
+        }
+    }
+
+    /// Turns on what the primary's greeting offers.
+    fn greet(&mut self, hello: &Message<'_>) {
+        self.bytes_reported = wire::knows_progress(hello).then_some(0);
+        self.is_lazy = wire::acks_cumulatively(hello);
+        if self.is_lazy {
+            self.sink.count_messages();
+        }
+        if wire::takes_budgets(hello) {
+            let grantor =
+                self.grantor.insert(Grantor::new(Arc::clone(&self.node), Arc::clone(&self.budget_due)));
+            // The primary must have its quota before it hears of any shard.
+            grantor.update(self.sink.out.tail());
+        }
+    }
+
+    /// Appends what is due to the output. Returns `false` if the acknowledgement is delayed.
+    fn answer(&mut self) -> bool {
+        self.sink.review_staged();
+        if let Some(grantor) = &self.grantor {
+            grantor.update(self.sink.out.tail());
+        }
+        let is_due = std::mem::take(&mut self.must_answer) || !self.is_lazy || !self.sink.out.is_empty();
+        if is_due {
+            self.sink.acknowledge();
+            if let Some(reported) =
+                self.bytes_reported.as_mut().filter(|reported| **reported < self.bytes_read)
+            {
+                *reported = self.bytes_read;
+                wire::put_progress(self.sink.out.tail(), self.bytes_read);
+            }
+        }
+        is_due
+    }
+}
+
+/// Waits until then.
+async fn rest(until: Option<Instant>) {
+    if let Some(until) = until {
+        tokio::time::sleep_until(until).await;
+    }
+}

@@ -1,0 +1,270 @@
+//! Puts output into the gate, and delivers it when acknowledgements arrive or its time is up.
+
+use ringfort_cluster::host::mistake;
+
+use super::{
+    Held, Level, Need, Notice, ReplyRun,
+    output::unconfirmed,
+    queues::{Condition, EntryId, Event},
+};
+use crate::{
+    commands::{Command, Run, wait::WritePosition},
+    router::{
+        Completion, ConnKey, LogPositions, Output, PendingId, ReplySlot, ReplyTo, Request, Router, Stage,
+        blocking::replicated::confirm_durable,
+        routing::{Answer, HOLD_TIMEOUT, State},
+    },
+};
+
+/// Deciding what waits.
+impl Router {
+    /// Whether the cluster is in `sync` mode.
+    #[inline]
+    pub fn is_sync(&self) -> bool {
+        self.node.store.acks.is_sync()
+    }
+
+    /// What the reply to a command that has run on this node needs, if it has to wait for `positions`. `syncs_writes` says that
+    /// its client has asked for synchronous writes.
+    #[inline]
+    pub fn need_of(
+        &self,
+        command: &Command,
+        positions: &[WritePosition],
+        syncs_writes: bool,
+    ) -> Option<Need> {
+        if positions.is_empty() || !(syncs_writes || self.is_sync()) {
+            return None;
+        }
+        let need = match command.run {
+            // The messages of transactions wait for replicas where the commit protocol needs it.
+            Run::InShard(_) => return None,
+            _ if !command.may_write() => self.is_sync().then_some(Need::Read)?,
+            _ if mistake("reply_before_acknowledgement") => return None,
+            _ if syncs_writes => Need::SyncWrite,
+            _ => Need::Write,
+        };
+        (!self.lets_pass(positions, need)).then_some(need)
+    }
+
+    /// Like [`Router::need_of`], for a request that is pending or comes from a peer.
+    ///
+    /// The reply to a blocking command leaves for a peer at once, and waits there. If it waited here and this node failed,
+    /// the peer would go on waiting for an element that the replicas have removed already.
+    pub(in crate::router) fn need_of_request(
+        &self,
+        reply_to: ReplyTo,
+        request: &Request<'_>,
+        positions: &[WritePosition],
+    ) -> Option<Need> {
+        let waits_at_peer =
+            matches!(reply_to, ReplyTo::Peer { .. }) && matches!(request.command.run, Run::Blocking(_));
+        self.need_of(request.command, positions, false).filter(|_| !waits_at_peer)
+    }
+
+    #[inline]
+    fn lets_pass(&self, positions: &[WritePosition], need: Need) -> bool {
+        positions.iter().all(|position| self.gate.lets_pass(&self.node.store.acks, *position, need))
+    }
+
+    /// Whether a notice about changes up to these positions has to wait.
+    #[inline]
+    pub(in crate::router) fn holds_notice(&self, positions: &[WritePosition]) -> bool {
+        self.is_sync() && !self.lets_pass(positions, Need::Read)
+    }
+}
+
+/// Holding.
+impl Router {
+    /// Holds the reply to a request that is not in the pending table. The positions may belong to any node.
+    pub fn hold_reply(&mut self, reply_to: ReplyTo, reply: Vec<u8>, written: LogPositions, need: Need) {
+        let answer = Answer { reply, written: written.clone(), walked: None };
+        self.hold_output(written, need, Held::Reply { reply_to, answer });
+    }
+
+    /// Holds the `replies` of a run, which fill one reply slot.
+    pub fn hold_run(&mut self, conn: ConnKey, reply_slot: ReplySlot, replies: Vec<u8>, run: ReplyRun) {
+        self.hold_output(run.positions(), run.need(), Held::Run { conn, reply_slot, replies, run });
+    }
+
+    /// Like [`Router::finish`], for an answer whose positions are not known to be replicated.
+    pub(in crate::router) fn finish_when_replicated(&mut self, id: PendingId, answer: Answer) {
+        let Some(pending) = self.pending.get(id) else { return };
+        let Some(need) =
+            self.need_of_request(pending.reply_to, &pending.request.as_request(), &answer.written)
+        else {
+            return self.finish(id, answer);
+        };
+        let sequence = pending.arrival.sequence();
+        self.set_state(id, State::Gated);
+        self.hold_output(answer.written.clone(), need, Held::Pending { id, sequence, answer });
+    }
+
+    /// Delivers a notice once the changes up to these positions are replicated, or at once in `async` mode.
+    pub(in crate::router) fn notify_when_replicated(&mut self, positions: &[WritePosition], notice: Notice) {
+        if self.holds_notice(positions) {
+            self.hold_output(positions.into(), Need::Read, Held::Notice(notice));
+        } else {
+            self.deliver_notice(notice);
+        }
+    }
+
+    /// Has [`Router::handle_replicas_reached`] called for a pending request when replicas reach these positions.
+    pub(in crate::router) fn watch_replicas(&mut self, id: PendingId, positions: LogPositions, level: Level) {
+        let Some(sequence) = self.pending.get(id).map(|pending| pending.arrival.sequence()) else { return };
+        let condition = Condition { positions, level, need: Need::Read, deadline: None };
+        self.enter_gate(condition, Held::Check { id, sequence, level });
+    }
+
+    /// Takes the notices of a worker, which has no event loop to release them.
+    pub(in crate::router) fn take_notices(&mut self) -> Vec<(LogPositions, Notice)> {
+        let ids = self.gate.find(|_, _| true);
+        let take = |id| {
+            let positions = self.gate.get(id)?.0.positions.clone();
+            let Held::Notice(notice) = self.gate.remove(id)? else { return None };
+            Some((positions, notice))
+        };
+        let notices = ids.into_iter().filter_map(take).collect();
+        self.gate.tidy();
+        notices
+    }
+
+    fn hold_output(&mut self, positions: LogPositions, need: Need, held: Held) {
+        let deadline = Some(self.now.instant() + HOLD_TIMEOUT);
+        self.enter_gate(Condition { positions, level: Level::All, need, deadline }, held);
+    }
+
+    fn enter_gate(&mut self, condition: Condition, held: Held) {
+        let bytes = held.bytes();
+        match self.gate.insert(&self.node.store.acks, condition, held, bytes) {
+            Some(event) => self.handle_gate_event(event),
+            // Replication has to request an acknowledgement for records that it has sent already.
+            None => self.outbox.note_logged(true),
+        }
+    }
+}
+
+/// Releasing.
+impl Router {
+    /// Whether output or requests wait for acknowledgements.
+    pub fn awaits_acks(&self) -> bool {
+        !self.gate.is_empty()
+    }
+
+    /// Whether replies for a peer's connection wait at the gate.
+    pub(in crate::router) fn holds_replies_for(&self, conn: ConnKey) -> bool {
+        let is_for_it = |_: &Condition, held: &Held| matches!(held, Held::Reply { reply_to: ReplyTo::Peer { conn: other, .. }, .. } if *other == conn);
+        !self.gate.find(is_for_it).is_empty()
+    }
+
+    /// Delivers the output that replicas have acknowledged. See [`Wakeups::await_acks`](crate::router::Wakeups).
+    pub fn handle_acks(&mut self) {
+        while let Some(event) = self.gate.poll(&self.node.store.acks) {
+            self.handle_gate_event(event);
+        }
+    }
+
+    /// Checks everything that acknowledgements alone do not decide. Call it ten times a second, and for a new topology.
+    pub(in crate::router) fn review_gate(&mut self) {
+        self.check_replica_waits();
+        if self.gate.is_empty() {
+            return self.gate.tidy();
+        }
+        self.handle_acks();
+        for id in self.gate.starved() {
+            if let Some(event) = self.gate.retry(&self.node.store.acks, id) {
+                self.handle_gate_event(event);
+            }
+        }
+        let (now, is_cut_off) = (self.now.instant(), self.is_cut_off());
+        self.give_up(|router, condition, held| match held {
+            Held::Check { id, sequence, .. } => !router.is_pending(*id, *sequence),
+            _ => is_cut_off || condition.deadline.is_some_and(|deadline| deadline <= now),
+        });
+    }
+
+    /// Ends all waits, because the node is shutting down.
+    pub(in crate::router) fn close_gate(&mut self) {
+        self.handle_acks();
+        self.give_up(|_, _, _| true);
+    }
+
+    fn give_up(&mut self, is_over: impl Fn(&Self, &Condition, &Held) -> bool) {
+        for id in self.gate.find(|condition, held| is_over(self, condition, held)) {
+            self.release(id, false);
+        }
+        self.gate.tidy();
+    }
+
+    fn is_pending(&self, id: PendingId, sequence: u64) -> bool {
+        self.pending.get(id).is_some_and(|pending| pending.arrival.sequence() == sequence)
+    }
+
+    fn handle_gate_event(&mut self, event: Event) {
+        match event {
+            Event::Passed(id) => self.release(id, true),
+            Event::Superseded(id) => self.ask_primaries(id),
+        }
+    }
+
+    /// Has the current primaries of an entry's shards confirm its positions.
+    fn ask_primaries(&mut self, id: EntryId) {
+        let Some((condition, held)) = self.gate.get(id) else { return };
+        if matches!(held, Held::Check { .. }) {
+            return self.release(id, false);
+        }
+        let (positions, replicas) =
+            (condition.positions.clone(), condition.need.replicas(&self.node.store.acks));
+        self.spawn_detached(move |steps, request| async move {
+            let is_confirmed = confirm_durable(&steps, &request, &positions, replicas).await;
+            steps.with(move |router, _| router.release(id, is_confirmed)).await;
+            Answer::default()
+        });
+    }
+
+    /// Removes an entry, and delivers its output or what takes its place.
+    fn release(&mut self, id: EntryId, is_confirmed: bool) {
+        let Some(need) = self.gate.get(id).map(|(condition, _)| condition.need) else { return };
+        let Some(held) = self.gate.remove(id) else { return };
+        let confirmed = |answer| if is_confirmed { answer } else { Answer::from(unconfirmed(need)) };
+        match held {
+            Held::Reply { reply_to: ReplyTo::Client { conn, reply_slot }, answer } => {
+                let Answer { reply, written, .. } = confirmed(answer);
+                let stage = if need == Need::SyncWrite { Stage::Synced } else { Stage::Answered };
+                self.outbox.push(Output::Reply(Completion {
+                    stage,
+                    ..Completion::new(conn, reply_slot, reply, written)
+                }));
+            }
+            Held::Reply { reply_to, answer } => {
+                let Answer { reply, written, .. } = confirmed(answer);
+                self.complete(reply_to, reply, written);
+            }
+            Held::Pending { id, sequence, answer } if self.is_pending(id, sequence) => {
+                self.finish(id, confirmed(answer))
+            }
+            Held::Run { conn, reply_slot, mut replies, run } => {
+                if !is_confirmed {
+                    replies = run.withhold_unconfirmed(&replies, &self.node.store.acks);
+                }
+                let completion = Completion::new(conn, reply_slot, replies, LogPositions::new());
+                self.outbox.push(Output::Reply(Completion { stage: Stage::Counted, ..completion }));
+            }
+            Held::Check { id, sequence, level } if self.is_pending(id, sequence) => {
+                self.handle_replicas_reached(id, level)
+            }
+            // The change may be lost. An invalidation is harmless even then.
+            Held::Notice(Notice::Messages(_)) if !is_confirmed => {}
+            Held::Notice(notice) => self.deliver_notice(notice),
+            Held::Pending { .. } | Held::Check { .. } => {}
+        }
+    }
+
+    fn deliver_notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::Messages(messages) => self.publish_messages(messages),
+            Notice::Invalidations(changes) => self.invalidate(changes.into_iter()),
+            Notice::InvalidateAll => self.invalidate_all(),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The kinds of output that wait at the gate, and what takes their place if replicas do not confirm them.
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use super::{Level, Need};
+use crate::{
+    commands::{CommandError, Reply, pubsub::Message, reply::Mark, wait::WritePosition},
+    pubsub::Change,
+    router::{ConnKey, LogPositions, PendingId, ReplySlot, ReplyTo, routing::Answer},
+    store::acks::AckTable,
+};
+
+const UNCONFIRMED_WRITE: CommandError = CommandError::other(
+    "UNKNOWN The replicas have not confirmed this write; whether it survives is not known",
+);
+
+const UNCONFIRMED_READ: CommandError =
+    CommandError::other("TRYAGAIN The replicas have not confirmed the data that this command has read");
+
+/// The payload of an entry of the gate.
+#[derive(Debug)]
+pub(in crate::router) enum Held {
+    /// The answer to a request that is not in the pending table.
+    Reply {
+        reply_to: ReplyTo,
+        answer: Answer,
+    },
+    /// The answer to the pending request with this id and sequence number.
+    Pending {
+        id: PendingId,
+        sequence: u64,
+        answer: Answer,
+    },
+    /// Consecutive replies to one client, which share a reply slot.
+    Run {
+        conn: ConnKey,
+        reply_slot: ReplySlot,
+        replies: Vec<u8>,
+        run: ReplyRun,
+    },
+    /// Nothing: a pending request that waits for replicas is to be checked.
+    Check {
+        id: PendingId,
+        sequence: u64,
+        level: Level,
+    },
+    Notice(Notice),
+}
+
+/// What other clients are told about a change.
+#[derive(Debug)]
+pub(in crate::router) enum Notice {
+    Messages(Vec<Message>),
+    Invalidations(Vec<Change>),
+    InvalidateAll,
+}
+
+impl Held {
+    /// About how many bytes of memory it holds.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Reply { answer, .. } | Self::Pending { answer, .. } => answer.reply.capacity(),
+            Self::Run { replies, run, .. } => replies.capacity() + run.parts.len() * size_of::<Part>(),
+            Self::Notice(Notice::Messages(messages)) => messages
+                .iter()
+                .map(|message| size_of::<Message>() + message.channel.len() + message.text.len())
+                .sum(),
+            Self::Notice(Notice::Invalidations(changes)) => {
+                changes.iter().map(|change| size_of::<Change>() + change.key.len()).sum()
+            }
+            Self::Check { .. } | Self::Notice(Notice::InvalidateAll) => 0,
+        }
+    }
+}
+
+/// The error that replaces a reply which replicas have not confirmed.
+pub(super) fn unconfirmed(need: Need) -> CommandError {
+    if need == Need::Read { UNCONFIRMED_READ } else { UNCONFIRMED_WRITE }
+}
+
+/// The replies that a connection has got on the short path in one turn, from the first one that depends on an unreplicated
+/// write. They pass the gate together.
+#[derive(Debug)]
+pub struct ReplyRun {
+    /// Where the first reply begins in the connection's output.
+    start: Mark,
+    parts: SmallVec<[Part; 1]>,
+}
+
+/// A reply that depends on an unreplicated write.
+#[derive(Debug)]
+struct Part {
+    /// Its bytes in the run.
+    range: Range<usize>,
+    position: WritePosition,
+    need: Need,
+}
+
+impl ReplyRun {
+    /// An empty run that begins at `start`.
+    pub fn new(start: Mark) -> Self {
+        Self { start, parts: SmallVec::new() }
+    }
+
+    /// Where the run begins in the connection's output.
+    pub fn start(&self) -> Mark {
+        self.start
+    }
+
+    /// Adds the last reply in `out`, which begins at `mark` and depends on `position`.
+    #[inline]
+    pub fn push(&mut self, out: &Reply, mark: Mark, position: WritePosition, need: Need) {
+        let end = out.len_since(self.start);
+        self.parts.push(Part { range: end - out.len_since(mark)..end, position, need });
+    }
+
+    /// The greatest need of its replies.
+    pub fn need(&self) -> Need {
+        self.parts.iter().map(|part| part.need).max().unwrap_or_default()
+    }
+
+    pub(super) fn positions(&self) -> LogPositions {
+        self.parts.iter().map(|part| part.position).collect()
+    }
+
+    /// Replaces those of the `replies` by errors that are not known to be replicated.
+    pub(super) fn withhold_unconfirmed(&self, replies: &[u8], acks: &AckTable) -> Vec<u8> {
+        let (mut out, mut copied) = (Reply::default(), 0);
+        for part in self.parts.iter().filter(|part| !part.need.is_met(acks, part.position)) {
+            out.bytes.extend_from_slice(&replies[copied..part.range.start]);
+            out.error(&unconfirmed(part.need));
+            copied = part.range.end;
+        }
+        out.bytes.extend_from_slice(&replies[copied..]);
+        out.bytes
+    }
+}

@@ -1,0 +1,368 @@
+//! The entries that wait for acknowledgements, in one queue for each shard, sorted by offset.
+//!
+//! An entry with several positions waits for one of them at a time. An acknowledgement costs one look at the front of each
+//! queue that is not empty, however many entries wait.
+
+use std::collections::VecDeque;
+
+use ringfort_cluster::{Epoch, Offset, ShardId, lease::BootTime};
+use slab::Slab;
+
+use crate::{commands::wait::WritePosition, router::LogPositions, store::acks::AckTable};
+
+/// An empty gate keeps room for this many entries, and an empty queue for this many tickets.
+const ENTRIES_KEPT: usize = 1024;
+const TICKETS_KEPT: usize = 16;
+
+/// The replicas whose acknowledgement an entry waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::router) enum Level {
+    /// The first one.
+    Any,
+    /// All that are in sync.
+    All,
+}
+
+/// How many in-sync replicas a shard must have for output to leave.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// Any number: the output only shows data.
+    #[default]
+    Read,
+    /// `min-replicas-to-write`.
+    Write,
+    /// The same, and at least one: the client has asked for synchronous writes.
+    SyncWrite,
+}
+
+impl Need {
+    /// The number by the current settings.
+    pub(in crate::router) fn replicas(self, acks: &AckTable) -> u8 {
+        match self {
+            Self::Read => 0,
+            Self::Write => acks.min_replicas(),
+            Self::SyncWrite => acks.min_replicas().max(1),
+        }
+    }
+
+    /// Whether this node knows that a position is replicated as needed.
+    pub(in crate::router) fn is_met(self, acks: &AckTable, (shard, epoch, offset): WritePosition) -> bool {
+        let progress = acks.of(shard).progress(epoch);
+        progress
+            .is_some_and(|progress| progress.replicated >= offset && progress.replicas >= self.replicas(acks))
+    }
+}
+
+/// Identifies an entry. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::router) struct EntryId {
+    index: usize,
+    sequence: u64,
+}
+
+/// What an entry waits for.
+#[derive(Debug)]
+pub(in crate::router) struct Condition {
+    /// The positions that have not passed yet. The last one is next.
+    pub(in crate::router) positions: LogPositions,
+    pub(in crate::router) level: Level,
+    pub(in crate::router) need: Need,
+    /// When the entry is given up.
+    pub(in crate::router) deadline: Option<BootTime>,
+}
+
+/// An entry that no longer waits in a queue. It stays in the gate until it is [removed](Queues::remove).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::router) enum Event {
+    /// Its condition is met.
+    Passed(EntryId),
+    /// This node does not lead the epoch of one of its positions.
+    Superseded(EntryId),
+}
+
+#[derive(Debug)]
+struct Entry<T> {
+    sequence: u64,
+    condition: Condition,
+    /// The in-sync replicas have its next position, but they are too few.
+    is_starved: bool,
+    bytes: usize,
+    payload: T,
+}
+
+/// The place of an entry in a queue.
+#[derive(Clone, Copy, Debug)]
+struct Ticket {
+    position: (Epoch, Offset),
+    id: EntryId,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    tickets: VecDeque<Ticket>,
+    is_active: bool,
+}
+
+/// The entries of one event loop.
+#[derive(Debug)]
+pub(in crate::router) struct Queues<T> {
+    entries: Slab<Entry<T>>,
+    last_sequence: u64,
+    bytes: usize,
+    /// Two for each shard, one of each [`Level`]. They are created when they are first needed.
+    queues: Vec<Queue>,
+    /// The queues that may have tickets.
+    active: Vec<(ShardId, Level)>,
+    /// The index in `active` at which [`Queues::poll`] continues.
+    cursor: usize,
+    /// What [`Queues::poll_interest`] has last reported.
+    is_interested: bool,
+}
+
+impl<T> Default for Queues<T> {
+    fn default() -> Self {
+        let (entries, queues, active) = Default::default();
+        Self { entries, last_sequence: 0, bytes: 0, queues, active, cursor: 0, is_interested: false }
+    }
+}
+
+fn index(shard: ShardId, level: Level) -> usize {
+    2 * usize::from(shard.0) + level as usize
+}
+
+impl<T> Queues<T> {
+    #[inline]
+    pub(in crate::router) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Bytes of memory that the entries hold.
+    pub(in crate::router) fn allocated(&self) -> usize {
+        self.bytes + self.entries.capacity() * size_of::<Entry<T>>()
+    }
+
+    /// Whether output with this position may leave now, without overtaking an entry.
+    #[inline]
+    pub(in crate::router) fn lets_pass(&self, acks: &AckTable, position: WritePosition, need: Need) -> bool {
+        need.is_met(acks, position) && !self.has_earlier(position, Level::All)
+    }
+
+    fn has_earlier(&self, (shard, epoch, offset): WritePosition, level: Level) -> bool {
+        let first = self.queues.get(index(shard, level)).and_then(|queue| queue.tickets.front());
+        first.is_some_and(|first| first.position <= (epoch, offset))
+    }
+
+    /// Adds an entry whose payload holds `bytes` of memory. Returns an event if it does not have to wait.
+    pub(in crate::router) fn insert(
+        &mut self,
+        acks: &AckTable,
+        condition: Condition,
+        payload: T,
+        bytes: usize,
+    ) -> Option<Event> {
+        self.last_sequence += 1;
+        self.bytes += bytes;
+        let sequence = self.last_sequence;
+        let index = self.entries.insert(Entry { sequence, condition, is_starved: false, bytes, payload });
+        self.advance(acks, EntryId { index, sequence }, false)
+    }
+
+    /// Removes an entry, unless that has happened before.
+    pub(in crate::router) fn remove(&mut self, id: EntryId) -> Option<T> {
+        self.get(id)?;
+        let entry = self.entries.remove(id.index);
+        self.bytes -= entry.bytes;
+        Some(entry.payload)
+    }
+
+    pub(in crate::router) fn get(&self, id: EntryId) -> Option<(&Condition, &T)> {
+        let entry = self.entries.get(id.index).filter(|entry| entry.sequence == id.sequence)?;
+        Some((&entry.condition, &entry.payload))
+    }
+
+    /// The entries that `select` picks, oldest first. Takes linear time.
+    pub(in crate::router) fn find(&self, select: impl Fn(&Condition, &T) -> bool) -> Vec<EntryId> {
+        self.find_entries(|entry| select(&entry.condition, &entry.payload))
+    }
+
+    fn find_entries(&self, select: impl Fn(&Entry<T>) -> bool) -> Vec<EntryId> {
+        let found = self.entries.iter().filter(|(_, entry)| select(entry));
+        let mut ids: Vec<EntryId> =
+            found.map(|(index, entry)| EntryId { index, sequence: entry.sequence }).collect();
+        ids.sort_unstable_by_key(|id| id.sequence);
+        ids
+    }
+
+    /// The entries that wait for a shard to get more in-sync replicas. [`Queues::retry`] checks them again.
+    pub(in crate::router) fn starved(&self) -> Vec<EntryId> {
+        self.find_entries(|entry| entry.is_starved)
+    }
+
+    /// Checks a starved entry again.
+    pub(in crate::router) fn retry(&mut self, acks: &AckTable, id: EntryId) -> Option<Event> {
+        self.advance(acks, id, true)
+    }
+
+    /// Takes the next event that acknowledgements or a new epoch have caused. Call it until it returns `None`.
+    pub(in crate::router) fn poll(&mut self, acks: &AckTable) -> Option<Event> {
+        while let Some(&(shard, level)) = self.active.get(self.cursor) {
+            let queue = &mut self.queues[index(shard, level)];
+            let is_due = |ticket: &mut Ticket| {
+                let (epoch, offset) = ticket.position;
+                acks.of(shard).progress(epoch).is_none_or(|progress| match level {
+                    Level::Any => progress.furthest >= offset,
+                    Level::All => progress.replicated >= offset,
+                })
+            };
+            if let Some(ticket) = queue.tickets.pop_front_if(is_due) {
+                if let Some(event) = self.advance(acks, ticket.id, true) {
+                    return Some(event);
+                }
+            } else if queue.tickets.is_empty() {
+                queue.is_active = false;
+                self.active.swap_remove(self.cursor);
+            } else {
+                self.cursor += 1;
+            }
+        }
+        self.cursor = 0;
+        None
+    }
+
+    /// Drops the positions of an entry that have passed, and queues it for the next one. `is_first` says that it has had its
+    /// turn in the queue of the first of them.
+    fn advance(&mut self, acks: &AckTable, id: EntryId, mut is_first: bool) -> Option<Event> {
+        loop {
+            let (condition, _) = self.get(id)?;
+            let Some(&position @ (shard, epoch, offset)) = condition.positions.last() else {
+                return Some(Event::Passed(id));
+            };
+            let (level, need) = (condition.level, condition.need);
+            self.entries[id.index].is_starved = false;
+            let Some(progress) = acks.of(shard).progress(epoch) else {
+                if ringfort_cluster::host::mistake("reply_outlives_epoch") {
+                    return Some(Event::Passed(id));
+                }
+                return Some(Event::Superseded(id));
+            };
+            let reached = if level == Level::Any { progress.furthest } else { progress.replicated };
+            if reached < offset || !is_first && self.has_earlier(position, level) {
+                self.enqueue(position, level, id);
+                return None;
+            }
+            let entry = &mut self.entries[id.index];
+            if progress.replicas < need.replicas(acks) {
+                entry.is_starved = true;
+                return None;
+            }
+            entry.condition.positions.pop();
+            is_first = false;
+        }
+    }
+
+    fn enqueue(&mut self, (shard, epoch, offset): WritePosition, level: Level, id: EntryId) {
+        let index = index(shard, level);
+        if self.queues.len() <= index {
+            self.queues.resize_with(index + 1, Queue::default);
+        }
+        let queue = &mut self.queues[index];
+        let ticket = Ticket { position: (epoch, offset), id };
+        let at = queue.tickets.partition_point(|other| other.position <= ticket.position);
+        queue.tickets.insert(at, ticket);
+        if !std::mem::replace(&mut queue.is_active, true) {
+            self.active.push((shard, level));
+        }
+    }
+
+    /// Drops the tickets of removed entries, and frees memory that a burst has left behind. Takes linear time.
+    pub(in crate::router) fn tidy(&mut self) {
+        let entries = &self.entries;
+        let exists = |id: EntryId| entries.get(id.index).is_some_and(|entry| entry.sequence == id.sequence);
+        for queue in &mut self.queues {
+            queue.tickets.retain(|ticket| exists(ticket.id));
+            if queue.tickets.is_empty() {
+                queue.tickets.shrink_to(TICKETS_KEPT);
+            }
+        }
+        if self.entries.is_empty() && self.entries.capacity() > ENTRIES_KEPT {
+            self.entries = Slab::new();
+        }
+    }
+
+    /// Reports once when the gate has begun (`true`) or ceased to have entries.
+    #[inline]
+    pub(in crate::router) fn poll_interest(&mut self) -> Option<bool> {
+        let is_interested = !self.is_empty();
+        (std::mem::replace(&mut self.is_interested, is_interested) != is_interested).then_some(is_interested)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_cluster::{Change, Step};
+
+    use super::*;
+    use crate::node::{Node, testing};
+
+    const EPOCH: Epoch = Epoch(1);
+
+    /// A node whose first two shards have an in-sync replica.
+    fn replicated() -> Node {
+        let (node, mut topology, replica) = (testing::node(), testing::topology(), testing::info(2));
+        topology.apply(&Change::Admit(replica.clone())).unwrap();
+        for shard in [ShardId(0), ShardId(1)] {
+            testing::take_step(
+                &mut topology,
+                shard,
+                Step::Place { replicas: vec![replica.id], successor: None },
+            );
+            testing::take_step(&mut topology, shard, Step::JoinInSync(replica.member()));
+        }
+        testing::adopt(&node, topology);
+        node
+    }
+
+    fn hold(queues: &mut Queues<char>, node: &Node, name: char, positions: &[(u16, u64)], need: Need) {
+        let positions =
+            positions.iter().map(|(shard, offset)| (ShardId(*shard), EPOCH, Offset(*offset))).collect();
+        let condition = Condition { positions, level: Level::All, need, deadline: None };
+        assert_eq!(queues.insert(&node.store.acks, condition, name, 0), None);
+    }
+
+    fn acknowledge(node: &Node, shard: u16, offset: u64) {
+        node.store.acks.of(ShardId(shard)).note(testing::info(2).member(), EPOCH, Offset(offset));
+    }
+
+    /// The names of the entries that have passed. Superseded ones are in upper case.
+    fn released(queues: &mut Queues<char>, node: &Node) -> String {
+        std::iter::from_fn(|| match queues.poll(&node.store.acks)? {
+            Event::Passed(id) => queues.remove(id),
+            Event::Superseded(id) => Some(queues.remove(id)?.to_ascii_uppercase()),
+        })
+        .collect()
+    }
+
+    #[test]
+    fn entries_leave_in_the_order_of_the_log_once_all_their_positions_are_replicated() {
+        let (node, mut queues) = (replicated(), Queues::default());
+        hold(&mut queues, &node, 'a', &[(1, 10), (0, 20)], Need::Write);
+        hold(&mut queues, &node, 'b', &[(0, 30)], Need::Write);
+        hold(&mut queues, &node, 'c', &[(0, 10)], Need::Read);
+        hold(&mut queues, &node, 'd', &[(0, 40)], Need::Write);
+        acknowledge(&node, 0, 30);
+        hold(&mut queues, &node, 'e', &[(0, 30)], Need::Read);
+        assert_eq!(released(&mut queues, &node), "cbe");
+        acknowledge(&node, 1, 10);
+        assert_eq!(released(&mut queues, &node), "a");
+        node.store.acks.of(ShardId(0)).resign();
+        assert_eq!((released(&mut queues, &node).as_str(), queues.is_empty()), ("D", true));
+    }
+
+    #[test]
+    fn a_write_that_lacks_replicas_holds_up_no_read() {
+        let (node, mut queues) = (replicated(), Queues::default());
+        hold(&mut queues, &node, 'w', &[(2, 10)], Need::SyncWrite);
+        assert!(queues.lets_pass(&node.store.acks, (ShardId(2), EPOCH, Offset(10)), Need::Read));
+        assert_eq!((released(&mut queues, &node).as_str(), queues.starved().len()), ("", 1));
+    }
+}

@@ -1,0 +1,286 @@
+//! How far replicas have acknowledged the log of each shard that this node leads.
+//!
+//! This state is outside the shard locks: an acknowledgement never waits for a command, and an event loop reads how far a
+//! log is replicated with atomic loads.
+//!
+//! Invariant: every member of the in-sync set has the log up to [`Progress::replicated`], and so has every replica that joins
+//! the set later. Within an epoch, that offset never decreases while the set has a replica.
+
+use std::sync::{
+    Arc, Mutex,
+    atomic::{
+        AtomicBool, AtomicU8, AtomicU64,
+        Ordering::{Acquire, Release},
+    },
+};
+
+use ringfort_cluster::{Epoch, Member, Offset, Shard, ShardId, Topology, Version};
+use smallvec::SmallVec;
+
+use super::in_sync::InSync;
+use crate::runtime::lock::lock;
+
+/// The low bits of [`Acks::replicated`] hold the number of in-sync replicas, so that one load reads both.
+const COUNT_BITS: u32 = 8;
+
+/// Stands for the whole log, however far it grows.
+const WHOLE_LOG: u64 = u64::MAX >> COUNT_BITS;
+
+/// No shard has this epoch.
+const NOT_LEADING: u64 = 0;
+
+/// The acknowledgements of all shards, and the settings that say which of them a write needs.
+#[derive(Debug)]
+pub struct AckTable {
+    shards: Box<[Arc<Acks>]>,
+    is_sync: AtomicBool,
+    min_replicas: AtomicU8,
+}
+
+impl AckTable {
+    pub(super) fn new(shards: u16) -> Self {
+        let shards = (0..shards).map(|_| Arc::default()).collect();
+        Self { shards, is_sync: AtomicBool::new(false), min_replicas: AtomicU8::new(0) }
+    }
+
+    /// The acknowledgements of a shard.
+    #[inline]
+    pub fn of(&self, shard: ShardId) -> &Arc<Acks> {
+        &self.shards[usize::from(shard.0)]
+    }
+
+    /// Whether the cluster is in `sync` mode. This changes before the node confirms that it has applied the topology.
+    #[inline]
+    pub fn is_sync(&self) -> bool {
+        self.is_sync.load(Acquire)
+    }
+
+    /// The `min-replicas-to-write` in force.
+    #[inline]
+    pub fn min_replicas(&self) -> u8 {
+        self.min_replicas.load(Acquire)
+    }
+
+    /// Adopts the settings of a topology.
+    pub fn adopt(&self, topology: &Topology) {
+        self.is_sync.store(topology.is_sync(), Release);
+        self.min_replicas.store(topology.min_replicas(), Release);
+    }
+}
+
+/// How far the log of one epoch is replicated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// Every in-sync replica has the log up to here. Without such replicas, this is beyond every offset.
+    pub replicated: Offset,
+    /// Some replica has the log up to here, in sync or not.
+    pub furthest: Offset,
+    /// The number of in-sync replicas.
+    pub replicas: u8,
+}
+
+/// The acknowledgements of one shard.
+#[derive(Debug, Default)]
+pub struct Acks {
+    state: Mutex<State>,
+    // Copies of the state for readers. They are written only under its lock.
+    epoch: AtomicU64,
+    replicated: AtomicU64,
+    furthest: AtomicU64,
+    /// Since when the shard has fewer in-sync replicas than a write needs; 0 if it has enough.
+    short_since: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The epoch that this node leads.
+    epoch: Option<Epoch>,
+    /// A replica may acknowledge an epoch before a busy shard has adopted it.
+    acked: SmallVec<[(Member, Epoch, Offset); 2]>,
+    in_sync: InSync,
+    replicated: u64,
+}
+
+impl State {
+    fn acked(&self) -> impl Iterator<Item = (Member, Offset)> {
+        self.acked.iter().filter(|acked| Some(acked.1) == self.epoch).map(|acked| (acked.0, acked.2))
+    }
+
+    fn of(&self, member: Member) -> Option<Offset> {
+        self.acked().find(|acked| acked.0 == member).map(|acked| acked.1)
+    }
+}
+
+/// Changes.
+impl Acks {
+    /// Adopts what a topology says of a shard that this node leads. Call it under the shard's lock.
+    pub fn lead(&self, topology: &Topology, shard: &Shard, now: u64) {
+        let mut state = lock(&self.state);
+        if state.epoch.replace(shard.epoch) != Some(shard.epoch) {
+            self.epoch.store(NOT_LEADING, Release);
+            state.replicated = 0;
+        }
+        state.in_sync.adopt(shard, |member| topology.is_alive(member));
+        self.publish(&mut state);
+        if state.in_sync.agreed() >= usize::from(topology.min_replicas()) {
+            self.short_since.store(0, Release);
+        } else if self.short_since.load(Acquire) == 0 {
+            self.short_since.store(now.max(1), Release);
+        }
+        self.epoch.store(shard.epoch.0, Release);
+    }
+
+    /// Notes that this node no longer leads the shard. Call it under the shard's lock.
+    pub fn resign(&self) {
+        let mut state = lock(&self.state);
+        state.epoch = None;
+        self.epoch.store(NOT_LEADING, Release);
+        self.short_since.store(0, Release);
+    }
+
+    /// Records that a replica has the log of `epoch` up to `offset`.
+    pub fn note(&self, member: Member, epoch: Epoch, offset: Offset) {
+        let mut state = lock(&self.state);
+        match state.acked.iter_mut().find(|acked| acked.0 == member) {
+            Some(acked) => (acked.1, acked.2) = (epoch, offset).max((acked.1, acked.2)),
+            None => state.acked.push((member, epoch, offset)),
+        }
+        self.publish(&mut state);
+    }
+
+    /// Forgets what a replica has acknowledged, because it may have dropped its copy.
+    pub fn forget(&self, member: Member) {
+        let mut state = lock(&self.state);
+        state.acked.retain(|acked| acked.0 != member);
+        self.publish(&mut state);
+    }
+
+    /// Makes writes wait for a replica that is about to be proposed for the in-sync set. Returns the offset that it must have
+    /// reached before that. Call it under the shard's lock, with the `end` of its log.
+    pub fn join(&self, member: Member, asked: Version, end: Offset) -> Offset {
+        let mut state = lock(&self.state);
+        if state.in_sync.members().next().is_none() {
+            // Readers have seen the whole log as replicated.
+            state.replicated = end.0;
+        }
+        let from = state.in_sync.join(member, asked, end);
+        self.publish(&mut state);
+        from
+    }
+
+    fn publish(&self, state: &mut State) {
+        let least = state.in_sync.members().map(|member| state.of(member).map_or(0, |acked| acked.0)).min();
+        state.replicated = state.replicated.max(least.unwrap_or(0));
+        let replicated = if least.is_some() { state.replicated.min(WHOLE_LOG) } else { WHOLE_LOG };
+        let replicas = u8::try_from(state.in_sync.agreed()).unwrap_or(u8::MAX);
+        self.replicated.store(replicated << COUNT_BITS | u64::from(replicas), Release);
+        self.furthest.store(state.acked().map(|acked| acked.1.0).max().unwrap_or(0), Release);
+    }
+}
+
+/// Queries.
+impl Acks {
+    /// How far the log of `epoch` is replicated; `None` if this node does not lead that epoch.
+    #[inline]
+    pub fn progress(&self, epoch: Epoch) -> Option<Progress> {
+        let leads = || self.epoch.load(Acquire) == epoch.0 && epoch.0 != NOT_LEADING;
+        if !leads() {
+            return None;
+        }
+        let (packed, furthest) = (self.replicated.load(Acquire), Offset(self.furthest.load(Acquire)));
+        // The offsets may belong to the next epoch by now.
+        leads().then_some(Progress {
+            replicated: Offset(packed >> COUNT_BITS),
+            furthest,
+            replicas: packed as u8,
+        })
+    }
+
+    /// Since when the shard has fewer in-sync replicas than a write needs, by the boot clock.
+    #[inline]
+    pub fn short_since(&self) -> Option<u64> {
+        Some(self.short_since.load(Acquire)).filter(|since| *since > 0)
+    }
+
+    /// How far a replica has acknowledged the epoch that this node leads.
+    pub fn of(&self, member: Member) -> Option<Offset> {
+        lock(&self.state).of(member)
+    }
+
+    /// How far each replica has acknowledged the epoch that this node leads.
+    pub fn all(&self) -> SmallVec<[(Member, Offset); 2]> {
+        lock(&self.state).acked().collect()
+    }
+
+    /// The replicas that writes wait for: those of the in-sync set, and those that are joining it.
+    pub fn awaited(&self) -> SmallVec<[Member; 2]> {
+        lock(&self.state).in_sync.members().collect()
+    }
+
+    /// Whether a replica was proposed for the in-sync set, and the outcome is not known yet.
+    pub fn is_joining(&self, member: Member) -> bool {
+        lock(&self.state).in_sync.is_joining(member)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_cluster::{Change, Step};
+
+    use super::*;
+    use crate::node::testing::{self, info};
+
+    const SHARD: ShardId = ShardId(0);
+    const EPOCH: Epoch = Epoch(1);
+
+    /// A shard with replicas on nodes 2 and 3, of which these are in sync.
+    fn leading(in_sync: &[u8]) -> (Topology, Acks) {
+        let mut topology = testing::topology();
+        for node in [2, 3] {
+            topology.apply(&Change::Admit(info(node))).unwrap();
+        }
+        let replicas = vec![info(2).id, info(3).id];
+        testing::take_step(&mut topology, SHARD, Step::Place { replicas, successor: None });
+        for node in in_sync {
+            testing::take_step(&mut topology, SHARD, Step::JoinInSync(info(*node).member()));
+        }
+        let acks = Acks::default();
+        acks.lead(&topology, topology.shard(SHARD), 1);
+        (topology, acks)
+    }
+
+    fn seen(acks: &Acks) -> (u64, u64, u8) {
+        let progress = acks.progress(EPOCH).unwrap();
+        (progress.replicated.0, progress.furthest.0, progress.replicas)
+    }
+
+    #[test]
+    fn the_slowest_in_sync_replica_counts_until_a_topology_removes_it() {
+        let (mut topology, acks) = leading(&[2, 3]);
+        acks.note(info(2).member(), EPOCH, Offset(90));
+        acks.note(info(3).member(), EPOCH, Offset(40));
+        assert_eq!(seen(&acks), (40, 90, 2));
+        acks.forget(info(3).member());
+        assert_eq!(seen(&acks), (40, 90, 2), "a broken link takes nothing back");
+        testing::take_step(&mut topology, SHARD, Step::LeaveInSync(info(3).member()));
+        acks.lead(&topology, topology.shard(SHARD), 2);
+        assert_eq!(seen(&acks), (90, 90, 1));
+    }
+
+    #[test]
+    fn a_joining_replica_holds_up_only_later_writes() {
+        let (topology, acks) = leading(&[]);
+        assert_eq!(seen(&acks), (WHOLE_LOG, 0, 0));
+        assert_eq!(acks.join(info(2).member(), topology.version, Offset(70)), Offset(70));
+        assert_eq!(seen(&acks), (70, 0, 0));
+    }
+
+    #[test]
+    fn acknowledgements_count_only_in_their_epoch() {
+        let (_, acks) = leading(&[2]);
+        acks.note(info(2).member(), Epoch(2), Offset(90));
+        assert_eq!((seen(&acks), acks.progress(Epoch(2))), ((0, 0, 1), None));
+        acks.resign();
+        assert_eq!((acks.progress(EPOCH), acks.progress(Epoch(0))), (None, None));
+    }
+}
