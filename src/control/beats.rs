@@ -19,7 +19,7 @@ use std::{
 use ringfort_cluster::{
     Change, ClusterId, Generation, Member, NodeId, Topology, Version,
     lease::{
-        agent::{Agent, Source},
+        agent::{Agent, Received, Source},
         clocks::{Clocks, less_slew},
         elector::RaftView,
         routes::{Path, Routes},
@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 
 use super::{
     alive::HangDetector,
-    tunnels::{Queued, Tunnels},
+    tunnels::{Arrived, Queued, Tunnels},
 };
 use crate::{
     config::Known,
@@ -66,7 +66,7 @@ pub struct In {
     /// All other nodes of the topology, with the addresses at which they may receive datagrams.
     pub addresses: Option<BTreeMap<NodeId, Vec<SocketAddr>>>,
     /// Datagrams that have arrived over the bus.
-    pub datagrams: Vec<Vec<u8>>,
+    pub datagrams: Vec<Arrived>,
     /// The queues of connections that other nodes have opened for their heartbeats.
     pub tunnels: BTreeMap<NodeId, mpsc::Sender<Queued>>,
     /// The present state of Raft.
@@ -258,13 +258,17 @@ pub fn run(
         let mut receive = |source, bytes: &[u8]| {
             let now = reading(clock.boot());
             // A single byte wakes this thread; other bytes that are no datagram of this cluster are ignored.
-            if let Ok(received) = agent.receive(now, source, bytes) {
-                routes.record(now.owed, source, received);
-            }
+            agent
+                .receive(now, source, bytes)
+                .ok()
+                .inspect(|received| routes.record(now.owed, source, *received))
         };
-        let emptied = read_all(socket, &mut buffer, |source, bytes| receive(Source::Udp(source), bytes));
-        for bytes in &told.datagrams {
-            receive(Source::Bus, bytes);
+        let emptied = read_all(socket, &mut buffer, |source, bytes| _ = receive(Source::Udp(source), bytes));
+        for Arrived { bytes, answers } in told.datagrams {
+            if let (Some(Received::Heartbeat(from)), Some(answers)) = (receive(Source::Bus, &bytes), answers)
+            {
+                tunnels.inbound.insert(from, answers);
+            }
             polls_until = boot + BUS_POLL_KEPT.as_nanos() as u64;
         }
         beats.received.store(agent.beats_received(), Ordering::Relaxed);

@@ -62,11 +62,20 @@ impl Queued {
     }
 }
 
+/// A datagram that has arrived on a connection.
+#[derive(Debug)]
+pub struct Arrived {
+    pub(super) bytes: Vec<u8>,
+    /// The queue for answers, if the other node has opened the connection.
+    pub(super) answers: Option<mpsc::Sender<Queued>>,
+}
+
 /// The beat thread's ends of the queues.
 #[derive(Default)]
 pub(super) struct Tunnels {
     outbound: BTreeMap<NodeId, mpsc::Sender<Queued>>,
-    /// For the newest connection that each node has opened.
+    /// For the connection that each node has opened. A relayed connection names only its relay, so the heartbeats on a
+    /// connection decide whose it is.
     pub(super) inbound: BTreeMap<NodeId, mpsc::Sender<Queued>>,
 }
 
@@ -115,7 +124,7 @@ impl Control {
             match self.open_tunnel(peer).await {
                 Ok(connection) => {
                     pause = RETRY_MIN;
-                    carry(&self.node, &self.beats, connection, Some(first), &mut queue).await;
+                    carry(&self.node, &self.beats, connection, Some(first), &mut queue, None).await;
                 }
                 Err(error) => {
                     tracing::debug!(node = %peer, %error, "no connection for heartbeats could be opened");
@@ -147,11 +156,11 @@ impl Control {
     }
 }
 
-/// Serves a connection that `peer` has opened, until it ends or `peer` opens another.
+/// Serves a connection that `peer` has opened or relays, until it ends.
 pub(super) async fn serve(node: &Node, beats: &Beats, peer: NodeId, connection: Connection) {
     let (queue, mut queued) = mpsc::channel(TUNNEL_QUEUE_LIMIT);
-    beats.tell(|inbox| drop(inbox.tunnels.insert(peer, queue)));
-    carry(node, beats, connection, None, &mut queued).await;
+    beats.tell(|inbox| drop(inbox.tunnels.insert(peer, queue.clone())));
+    carry(node, beats, connection, None, &mut queued, Some(queue)).await;
 }
 
 /// Moves datagrams in both directions until the connection fails or falls silent, or the queue is closed.
@@ -161,12 +170,13 @@ async fn carry(
     connection: Connection,
     first: Option<Queued>,
     queue: &mut mpsc::Receiver<Queued>,
+    answers: Option<mpsc::Sender<Queued>>,
 ) {
     let (reader, writer) = tokio::io::split(connection);
     let ended = tokio::select! {
         biased;
         ended = write_all(node, writer, first, queue) => ended,
-        ended = read_all(beats, BufReader::new(reader)) => ended,
+        ended = read_all(beats, BufReader::new(reader), answers) => ended,
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection for heartbeats has ended");
@@ -190,12 +200,16 @@ async fn write_all(
     }
 }
 
-async fn read_all(beats: &Beats, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
+async fn read_all(
+    beats: &Beats,
+    mut reader: impl AsyncRead + Unpin,
+    answers: Option<mpsc::Sender<Queued>>,
+) -> io::Result<()> {
     loop {
-        let datagram = timeout(SILENCE_LIMIT, read_datagram(&mut reader)).await??;
+        let bytes = timeout(SILENCE_LIMIT, read_datagram(&mut reader)).await??;
         beats.tell(|inbox| {
             if inbox.datagrams.len() < TUNNEL_INBOX_LIMIT {
-                inbox.datagrams.push(datagram);
+                inbox.datagrams.push(Arrived { bytes, answers: answers.clone() });
             }
         });
     }

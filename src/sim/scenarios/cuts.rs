@@ -158,6 +158,18 @@ fn a_cut_between_two_nodes_that_do_not_vote_is_found_by_their_requests() {
 }
 
 #[test]
+fn a_node_that_reaches_one_of_the_last_two_voters_only_through_a_relay_keeps_serving() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(4, &[]).await;
+        cluster.kill(2);
+        assert_served(&cluster, &[0], false).await;
+        cluster.cut(0, 3, Traffic::All);
+        sim::sleep(2_000).await;
+        assert_served(&cluster, &[0, 1, 3], false).await;
+    });
+}
+
+#[test]
 fn no_node_is_fenced_when_all_tcp_fails_or_a_control_thread_stalls() {
     sim::run(2, async || {
         let cluster = Cluster::of(3, &[]).await;
