@@ -78,11 +78,13 @@ def run(connection: Connection, commands: Iterable[Sequence[Any]]) -> list[str]:
     return errors
 
 
-def fill(node: Node, prefix: str, count: int, size: int = 1000, *options: str) -> list[str]:
-    """Sets the keys `prefix` and a number. Returns the errors."""
+def fill(node: Node, prefix: str, count: int, size: int = 1000, *options: str, replicated: bool = False) -> list[str]:
+    """Sets the keys `prefix` and a number, and waits for a replica if `replicated`. Returns the errors."""
     value = b"v" * size
     with node.connect(timeout=30) as connection:
-        return run(connection, (("SET", f"{prefix}{number}", value, *options) for number in range(count)))
+        errors = run(connection, (("SET", f"{prefix}{number}", value, *options) for number in range(count)))
+        assert not replicated or connection("WAIT", 1, 20_000) >= 1
+    return errors
 
 
 def present(node: Node, prefix: str, numbers: range) -> int:

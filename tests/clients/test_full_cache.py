@@ -139,7 +139,7 @@ def memory_events(cluster):
 def test_a_repair_that_does_not_fit_is_left_undone_and_reported():
     with cache([Shape(16)] * 3, "noeviction") as cluster:
         first = cluster.nodes[0]
-        assert fill(first, "key:", 17_000) == []
+        assert fill(first, "key:", 17_000, replicated=True) == []
         with limits_hold(cluster):
             cluster.nodes[2].kill()
             cluster.until_dead(cluster.nodes[2], first)
@@ -164,7 +164,7 @@ def test_a_repair_that_does_not_fit_is_left_undone_and_reported():
 def test_with_eviction_a_repair_makes_room_for_itself():
     with cache(EQUAL) as cluster, limits_hold(cluster):
         first = cluster.nodes[0]
-        assert fill(first, "key:", 30_000) == []
+        assert fill(first, "key:", 30_000, replicated=True) == []
         cluster.nodes[2].kill()
         cluster.until_dead(cluster.nodes[2], first)
         cluster.operate(first, "remove", cluster.nodes[2].name)
@@ -175,7 +175,7 @@ def test_with_eviction_a_repair_makes_room_for_itself():
 def test_a_node_that_restarts_with_too_small_a_limit_takes_only_the_copies_that_fit():
     with cache([Shape(30, "", BY_WEIGHT)] * 3, "noeviction") as cluster:
         first, _, last = cluster.nodes
-        assert fill(first, "key:", 24_000) == []
+        assert fill(first, "key:", 24_000, replicated=True) == []
         last.kill()
         cluster.until_dead(last, first)
         last.arguments[last.arguments.index("--maxmemory") + 1] = "8mb"
