@@ -556,6 +556,8 @@ impl Config {
                 Scope::Always if pairs.iter().all(|(name, _)| durability::is_named(name)) => {
                     durability::add_to(plan.durability.get_or_insert_default(), directive, &changed);
                 }
+                // Tools that apply a whole configuration repeat the value in force.
+                Scope::Always if durability::is_named(name) && *text == (directive.print)(&self.load()) => {}
                 Scope::Always if pairs.len() > 1 => return Err(Refused::bad(name, "set it alone")),
                 Scope::Always if directive.name == "replicas" => plan.replicas = Some(changed.replicas),
                 Scope::Always => plan.slot_rule = Some(value),
@@ -848,6 +850,15 @@ mod tests {
         assert!(error.ends_with("'slot-rule') - set it alone"), "{error}");
         assert!(config.plan(&[("slot-rule", "a")]).unwrap_err().to_string().contains("one part in braces"));
         assert_eq!(config.load().maxmemory, 0, "nothing is changed yet");
+    }
+
+    #[test]
+    fn min_replicas_to_write_is_accepted_beside_other_directives_only_if_it_stays() {
+        let config = Config::new(Settings::default());
+        let plan = config.plan(&[("min-replicas-to-write", "0"), ("timeout", "5")]).unwrap();
+        assert_eq!((plan.durability, plan.of_cluster["timeout"].as_str()), (None, "5"));
+        let error = config.plan(&[("min-replicas-to-write", "1"), ("timeout", "5")]).unwrap_err().to_string();
+        assert!(error.ends_with("set it alone"), "{error}");
     }
 
     #[test]
