@@ -5,7 +5,7 @@
 //! 1. A client connects to any node, on either port. [`net`] has an event loop for each core; the loop reads what has
 //!    come and hands it to the connection's [`session`].
 //! 2. The session parses commands where they lie (crate `ringfort_protocol`), checks them, and asks the loop's router
-//!    ([`router`]) where their keys are: here, on a peer, on several, or with nobody at the moment.
+//!    ([`router`]) where their keys are: here, on one peer, on several nodes, or in a shard without a primary.
 //! 3. Here: the router locks the shards of the keys and runs the command's handler. [`commands`] has one declaration
 //!    for each command and one file for each family. A handler sees data only through the store's interface.
 //! 4. [`store`] keeps shards: tables in hash order, entries, large objects, expiry, eviction, and each shard's log of

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{bus::Stream, node::Node, runtime::tasks, tls::Detached};
 
-/// How long an acknowledgement that nobody waits for may be delayed.
+/// The longest delay of an acknowledgement that the primary has not requested.
 const ACK_DELAY: Duration = Duration::from_millis(5);
 
 /// After this many bytes of messages, other tasks of the event loop get a turn.

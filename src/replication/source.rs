@@ -159,8 +159,8 @@ impl Source {
         }
     }
 
-    /// Asks the replica to acknowledge without delay, if somebody waits for that or the window is filling up. Call it after
-    /// records were put on the link.
+    /// Requests an immediate acknowledgement if a reply, a `WAIT` or a planned switch depends on it (`is_awaited`), or if
+    /// the window is filling up. Call it after records were put on the link.
     pub fn request_ack(&mut self, is_awaited: bool) {
         let bytes = if is_awaited { 0 } else { self.flow.as_ref().map_or(0, Flow::unreported_bytes) };
         if self.in_flight.as_mut().is_some_and(|in_flight| in_flight.poll_request(bytes)) {

@@ -76,7 +76,7 @@ pub enum Kind {
     Usage = 14,
     /// Replica: I have read this many bytes of the connection, given as the offset.
     Progress = 15,
-    /// Primary: somebody waits for the records so far. Without this request, a replica may delay [`Kind::Applied`] and
+    /// Primary: acknowledge the records so far at once. Without this request, a replica may delay [`Kind::Applied`] and
     /// [`Kind::Progress`].
     AckNow = 16,
     /// Replica: I have handled this many [`Kind::Records`] of the connection, given as the offset. I have applied all of

@@ -44,18 +44,18 @@ pub struct Completion {
     pub asked: Option<Vec<Vec<u8>>>,
     /// The duration in microseconds and the truncated arguments, if the request ran over several turns and was slow.
     pub slow: Option<(u64, Vec<Vec<u8>>)>,
-    /// What is left to do for the session.
+    /// Whether the session still has to hold the reply for replicas, and to count it in the statistics.
     pub stage: Stage,
 }
 
-/// How far a reply has come.
+/// Which steps a reply has completed before it reaches its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The request is answered as the replication mode requires.
     Answered,
-    /// It has also waited for what a client with synchronous writes needs.
+    /// The reply has also waited for the replicas that `CLIENT SYNC-WRITES` requires.
     Synced,
-    /// It is a run of such replies, which the session has counted already.
+    /// Replies of the short path that have waited for replicas. The session has counted them in the statistics already.
     Counted,
 }
 

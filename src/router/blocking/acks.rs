@@ -31,7 +31,7 @@ pub(super) fn in_sync_status(node: &Node, writes: &[WritePosition], replicas: u8
     writes.iter().map(status).max().unwrap_or(InSyncStatus::Acknowledged)
 }
 
-/// The same position in the current epoch of its shard, if the history contains it.
+/// Gives a log position the current epoch of its shard. Returns it unchanged if the shard's history does not contain it.
 pub(super) fn in_current_epoch(
     topology: &Topology,
     position @ (id, epoch, offset): WritePosition,

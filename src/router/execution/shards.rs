@@ -92,8 +92,10 @@ impl LogGroups {
     }
 }
 
-/// Records the changes of a shard before it is unlocked: the new end of its log in `written`, or else the unreplicated
-/// write that commands have seen; the changed keys of blocked clients in `waiters`, and the counts of expired keys and fields. Returns whether there is anything to replicate.
+/// Records the changes of a shard before it is unlocked. Returns whether there is anything to replicate.
+///
+/// `written` gets the new end of the log or, if nothing was logged, the unreplicated write that commands have read. `waiters`
+/// gets the changed keys of blocked clients. Expired keys and fields are counted.
 pub(in crate::router) fn settle(
     node: &Node,
     shard: &mut Shard,

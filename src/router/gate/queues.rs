@@ -31,7 +31,7 @@ pub enum Need {
     Read,
     /// `min-replicas-to-write`.
     Write,
-    /// The same, and at least one: the client has asked for synchronous writes.
+    /// `min-replicas-to-write`, but at least one: the client has asked for synchronous writes.
     SyncWrite,
 }
 

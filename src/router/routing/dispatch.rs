@@ -113,7 +113,7 @@ impl Router {
         self.pending.set_state(id, state)
     }
 
-    /// Whether peers have yet to answer forwarded requests, or to acknowledge writes that somebody waits for.
+    /// Whether peers have yet to answer forwarded requests, or to acknowledge writes for which output is held.
     pub fn awaits_peers(&self) -> bool {
         self.pending.has_sent() || self.awaits_acks()
     }

@@ -79,7 +79,7 @@ async fn delete_after_writes(cluster: &Cluster, fault: impl FnOnce()) -> Duratio
 fn a_write_to_an_isolated_primary_does_not_land_after_a_later_delete() {
     sim::run(2, async || {
         let cluster = Cluster::of(3, &[]).await;
-        // Nobody is declared dead within five leases of its admission.
+        // No node is declared dead within five leases of its admission.
         sim::sleep(1_000).await;
         let took = delete_after_writes(&cluster, || cluster.isolate(OWNER, Traffic::All)).await;
         assert!(took < Duration::from_millis(400), "{took:?}");

@@ -1,3 +1,5 @@
+//! Tests of undo records: a rollback restores the keys that commands have changed.
+
 use super::*;
 use crate::{
     commands::{bench::Bench, digest::digest},
