@@ -24,7 +24,7 @@ REQUESTS = {1: 100_000, 16: 800_000}
 NEW = 1_000
 # They come from so many seconds before the load until so many after it.
 BEFORE, AFTER = 1, 1
-PROGRAM = "ringfort-newcomers"
+PACKAGE, PROGRAM = "ringfort-newcomers", "newcomers"
 # Load by plain text meanwhile, which leaves most of a machine to the handshakes.
 CLIENTS, RATE, SECONDS = 10, 4_000, 5
 # What a user may do. redis-benchmark asks for settings first, and the last rule allows its keys.
@@ -103,8 +103,9 @@ def timed(paced: str, server: Server, keys: int) -> float:
 def build_newcomers() -> pathlib.Path:
     """The program whose clients connect by TLS at a steady rate."""
     cargo = os.environ.get("CARGO", "cargo")
-    subprocess.run([cargo, "build", "--quiet", "--release", "--locked", "--package", PROGRAM], check=True, cwd=ROOT)
-    return pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "release", PROGRAM)
+    target = ["--package", PACKAGE, "--example", PROGRAM]
+    subprocess.run([cargo, "build", "--quiet", "--release", "--locked", *target], check=True, cwd=ROOT)
+    return pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "release", "examples", PROGRAM)
 
 
 def timed_beside(program: pathlib.Path, target: Server, time_load: Callable[[], float]) -> tuple[float, float]:

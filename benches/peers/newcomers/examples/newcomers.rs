@@ -1,6 +1,6 @@
 //! Connects by TLS at a steady rate: each client makes a whole handshake, sends one PING, reads the answer and goes.
 //!
-//! usage: ringfort-newcomers PORT CLIENTS_PER_SECOND SECONDS
+//! usage: newcomers PORT CLIENTS_PER_SECOND SECONDS
 //!
 //! Prints how many clients have come. To leave the processor to the server, clients do not check who it is.
 
