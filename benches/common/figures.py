@@ -1,8 +1,8 @@
-"""What scripts that measure have in common: options, cells of tables, and the way of figures into a page.
+"""Shared parts of the benchmark scripts: options, progress, table cells and result files.
 
-A script has sections. Each gives tables in Markdown, which are printed below a line that names the machine, the
-versions and the command, and take the place of the old ones between two marks in the page of the section: SECTION.md
-beside the script, or README.md where there is no such page. figures.json keeps the figures of all rounds.
+A script has sections, and each section returns tables. The tables are printed as Markdown below a line that names the
+machine, the versions and the command. They are also written to target/benches/SCRIPT/SECTION.md, and the figures of all
+rounds to figures.json beside it.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any, Protocol, TypeVar
 
 import load
-from servers import ROOT, Server, binary, peers
+from servers import ROOT, Peer, Server, binary, peers
 
 # --quick sends so many times fewer requests, to so many times fewer keys.
 QUICK = 10
@@ -31,6 +31,7 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 # What the server is built from.
 SOURCES = ("Cargo.toml", "Cargo.lock", "src", "cluster", "protocol/src")
 PROGRAMS = ("redis-server", "redis-cli", "redis-benchmark")
+RESULTS = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "benches")
 Item = TypeVar("Item")
 
 
@@ -44,10 +45,12 @@ class Figures(Protocol):
 
 
 Section = Callable[[argparse.Namespace], Sequence[Figures]]
+# Receives the tables of all sections that ran, by section.
+Publish = Callable[[dict[str, Any]], None]
 
 
 class Script:
-    """A script `benches/NAME/run` and its pages. A section is a function of the options that returns tables.
+    """A script `benches/NAME/run`. A section is a function of the options that returns tables.
 
     A section that returns none has said why. `needs` are arguments that a section cannot do without.
     """
@@ -55,8 +58,8 @@ class Script:
     def __init__(
         self, path: str, sections: dict[str, Section], rounds: int, needs: dict[str, str] | None = None
     ) -> None:
-        self.directory = pathlib.Path(path).resolve().parent
-        self.name = self.directory.name
+        self.name = pathlib.Path(path).resolve().parent.name
+        self.results = RESULTS / self.name
         self.command = f"benches/{self.name}/run"
         self.sections, self.rounds, self.needs = sections, rounds, needs or {}
 
@@ -68,7 +71,7 @@ class Script:
         parser.add_argument("--rounds", type=int, help=f"default: {self.rounds}, with --quick 1")
         parser.add_argument("--only", choices=self.sections)
         parser.add_argument("--binary", type=pathlib.Path, default=binary("release"))
-        keep = "where the figures of all rounds go (default: figures.json beside the script, with --quick nowhere)"
+        keep = f"file for all rounds (default: target/benches/{self.name}/figures.json, with --quick none)"
         parser.add_argument("--keep", type=pathlib.Path, metavar="FILE", help=keep)
         return parser
 
@@ -89,10 +92,17 @@ class Script:
                 parser.error(f"{program} is missing: scripts/setup installs it")
         return options
 
-    def run(self, options: argparse.Namespace, part: Sequence[str] = ()) -> int:
+    def run(
+        self,
+        options: argparse.Namespace,
+        part: Sequence[str] = (),
+        machine: str | None = None,
+        publish: Publish | None = None,
+    ) -> int:
         """Runs the sections, prints their tables and writes them; returns the exit status.
 
-        `part` are the options that leave something out: figures of a part are printed only.
+        `part` are the options that leave something out: figures of a part are printed only. `machine` replaces the
+        default description of the machine and the versions. `publish` is called once all sections have succeeded.
         """
 
         def interrupted(_signal: int, _frame: FrameType | None) -> None:
@@ -106,22 +116,24 @@ class Script:
         if os.getloadavg()[0] > QUIET_LOAD:
             self.say(f"the machine is busy (load {os.getloadavg()[0]:.1f}): figures are doubtful")
         is_whole = not options.quick and not part
-        keep = options.keep or (self.directory / "figures.json" if is_whole else None)
+        keep = options.keep or (self.results / "figures.json" if is_whole else None)
+        measured = {}
         try:
-            # Before the figures are written, which changes the tree.
-            machine = facts(options)
+            machine = machine or facts(options, peers())
+            self.results.mkdir(parents=True, exist_ok=True)
             for section in [options.only] if options.only else self.sections:
-                tables = self.sections[section](options)
+                tables = measured[section] = self.sections[section](options)
                 if not tables:
                     continue
                 made = f"{machine} Made by `{self.made_by(options, section, part)}`."
                 figures = "\n".join([made, "", *(table.markdown() for table in tables)])
                 print(figures, flush=True)
                 if is_whole:
-                    page = self.page(section)
-                    page.write_text(self.put(page.read_text(), section, figures))
+                    (self.results / f"{section}.md").write_text(figures)
                 if keep:
                     store(keep, section, {"made": made, "tables": [table.raw() for table in tables]})
+            if publish:
+                publish(measured)
         except KeyboardInterrupt:
             self.say("interrupted")
             return 130
@@ -138,18 +150,6 @@ class Script:
         quick = ["--quick"] if options.quick else []
         needs = [self.needs[section]] if section in self.needs else []
         return " ".join([self.command, *quick, "--only", section, *needs, *part, "--rounds", str(options.rounds)])
-
-    def page(self, section: str) -> pathlib.Path:
-        """Where the figures of a section are published."""
-        own = self.directory / f"{section}.md"
-        return own if own.exists() else self.directory / "README.md"
-
-    def put(self, text: str, section: str, figures: str) -> str:
-        """`text` with the figures of a section in place of its old ones."""
-        begin, end = f"<!-- {section}: written by {self.command} -->", f"<!-- end of {section} -->"
-        if text.count(begin) != 1 or text.count(end) != 1:
-            raise load.Failure(f"{self.page(section)} has no place for the figures: the lines {begin} and {end}")
-        return text[: text.index(begin) + len(begin)] + f"\n{figures}\n" + text[text.index(end) :]
 
 
 def store(path: pathlib.Path, section: str, figures: dict[str, Any]) -> None:
@@ -189,7 +189,7 @@ def said(*command: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, cwd=ROOT).stdout.strip()
 
 
-def facts(options: argparse.Namespace) -> str:
+def facts(options: argparse.Namespace, beside: Sequence[Peer]) -> str:
     """The machine and the versions."""
     model = re.search(r"^model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text(), re.M)
     machine = f"{os.cpu_count()} cores{f' ({model[1]})' if model else ''}"
@@ -198,5 +198,5 @@ def facts(options: argparse.Namespace) -> str:
     commit = said("git", "log", "-1", "--format=%h", "--", *SOURCES)
     changed = "-dirty" if said("git", "status", "--porcelain", "--", *SOURCES) else ""
     ours = f"{said(str(options.binary), '--version')}{f' ({commit}{changed})' if commit else ''}"
-    others = [f"{peer.name.split()[0]} {peer.version}" for peer in peers()]
+    others = [f"{peer.name.split()[0]} {peer.version}" for peer in beside]
     return f"{machine}, {system}; {', '.join([ours, *others, said('redis-benchmark', '--version')])}."

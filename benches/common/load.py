@@ -27,7 +27,8 @@ RUN_SECONDS = 600
 CLIENTS = 50
 # A load is sent in so many parts.
 PARTS = 5
-FIGURE = re.compile(r'"([^"]+)","([\d.]+)",')
+# A line of --csv: the test, requests per second, and the mean, least and median latency.
+FIGURE = re.compile(r'"([^"]+)","([\d.]+)","[\d.]+","[\d.]+","([\d.]+)",')
 HEADING = '"test",'
 # What --cluster prints before the first test.
 PREAMBLE = re.compile(r"Cluster has \d+ master nodes:|Master \d+: .*|")
@@ -57,6 +58,8 @@ class Sample:
     rate: float
     # Microseconds of CPU time per request, all servers together.
     cpu: float
+    # The median latency in milliseconds.
+    latency: float
 
 
 Each = TypeVar("Each", bound=Target)
@@ -78,8 +81,8 @@ def in_parts(
             for sample in run(server, requests // parts, *arguments, clients=clients):
                 samples.setdefault((number, sample.test), []).append(sample)
     for (number, test), of_test in samples.items():
-        rate, cpu = (statistics.median(getattr(sample, figure) for sample in of_test) for figure in ("rate", "cpu"))
-        yield loads[number][0], Sample(test, rate, cpu)
+        columns = zip(*((sample.rate, sample.cpu, sample.latency) for sample in of_test), strict=True)
+        yield loads[number][0], Sample(test, *map(statistics.median, columns))
 
 
 def run(server: Target, requests: int, *arguments: str, clients: int = CLIENTS) -> list[Sample]:
@@ -96,7 +99,7 @@ def run(server: Target, requests: int, *arguments: str, clients: int = CLIENTS) 
             has_begun = True
         elif has_begun and (figure := FIGURE.match(line)):
             now = server.cpu_seconds()
-            samples.append(Sample(figure[1], float(figure[2]), (now - before) / requests * 1e6))
+            samples.append(Sample(figure[1], float(figure[2]), (now - before) / requests * 1e6, float(figure[3])))
             before = now
         elif has_begun or not PREAMBLE.fullmatch(line):
             raise Failure(f"{server.name}: {shown(command)}: {line}")

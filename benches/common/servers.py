@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 sys.path.insert(0, str(ROOT / "tests/clients"))
@@ -52,6 +52,14 @@ def peers() -> tuple[Peer, ...]:
     """The servers to measure beside. The machine's redis-server comes first."""
     installed = sorted(ROOT.glob(".venv/servers/*"))
     return tuple(identified(executable) for executable in ["redis-server", *map(str, installed)])
+
+
+def newest_peers() -> tuple[Peer, ...]:
+    """The servers of benches/servers.txt, Valkey first."""
+    newest = sorted(peers()[1:], key=lambda peer: not peer.name.startswith("Valkey"))
+    if not newest or not newest[0].name.startswith("Valkey"):
+        raise RuntimeError("Valkey is missing in .venv/servers: scripts/setup installs it")
+    return tuple(newest)
 
 
 def identified(executable: str) -> Peer:
@@ -146,6 +154,14 @@ def settle(server: Server) -> None:
         before = now
 
 
+def limit_memory(server: Server) -> None:
+    """Sets `maxmemory` to what is in use, so that each new key evicts another one."""
+    with server.nodes[0].connect(timeout=60) as connection:
+        for setting in (("maxmemory-policy", "allkeys-lru"), ("maxmemory", info(server.nodes[0])["used_memory"])):
+            if connection("CONFIG", "SET", *setting) != "OK":
+                raise RuntimeError(f"{server.name} refuses {setting}")
+
+
 @contextlib.contextmanager
 def ringfort(name: str, count: int, executable: pathlib.Path, *arguments: str) -> Iterator[Server]:
     """Nodes of a cluster that has settled."""
@@ -172,28 +188,33 @@ def started(peer: Peer, count: int = 1, *arguments: str) -> Iterator[Server]:
         yield Server(peer.name, nodes)
 
 
-def alone(executable: pathlib.Path, *arguments: str) -> list[contextlib.AbstractContextManager[Server]]:
-    """Each peer, and last one node of Ringfort: servers yet to be started, with one thread each that runs commands."""
-    others = [started(peer, 1, *arguments) for peer in peers()]
+def alone(
+    executable: pathlib.Path, *arguments: str, beside: Sequence[Peer] = ()
+) -> list[contextlib.AbstractContextManager[Server]]:
+    """Each peer, and last one node of Ringfort: servers yet to be started, with one thread each that runs commands.
+
+    `beside` selects the peers; the default is all of them.
+    """
+    others = [started(peer, 1, *arguments) for peer in beside or peers()]
     return [*others, ringfort(OURS, 1, executable, "--threads", "1", *arguments)]
 
 
 @contextlib.contextmanager
-def side_by_side(executable: pathlib.Path) -> Iterator[list[Server]]:
+def side_by_side(executable: pathlib.Path, beside: Sequence[Peer] = ()) -> Iterator[list[Server]]:
     """Each peer and one node of Ringfort, all at the same time."""
     with contextlib.ExitStack() as stack:
-        yield [stack.enter_context(server) for server in alone(executable)]
+        yield [stack.enter_context(server) for server in alone(executable, beside=beside)]
 
 
-def columns() -> list[str]:
+def columns(beside: Sequence[Peer] = ()) -> list[str]:
     """The servers of `alone` and `side_by_side`, as the tables call them."""
-    return [*(peer.name for peer in peers()), OURS]
+    return [*(peer.name for peer in beside or peers()), OURS]
 
 
 @contextlib.contextmanager
-def redis_cluster(name: str, primaries: int) -> Iterator[Server]:
-    """Redis Cluster: so many primaries, each with one replica that has its data."""
-    with started(peers()[0], primaries * 2, "--cluster-enabled", "yes") as server:
+def redis_cluster(name: str, peer: Peer, primaries: int, *arguments: str) -> Iterator[Server]:
+    """Redis Cluster or Valkey Cluster: so many primaries, each with one replica that has its data."""
+    with started(peer, primaries * 2, "--cluster-enabled", "yes", *arguments) as server:
         addresses = [node.name for node in server.nodes]
         create = ["redis-cli", "--cluster", "create", *addresses, "--cluster-replicas", "1", "--cluster-yes"]
         done = subprocess.run(create, capture_output=True, text=True, timeout=SETTLE_SECONDS)
@@ -202,7 +223,7 @@ def redis_cluster(name: str, primaries: int) -> Iterator[Server]:
         deadline = time.monotonic() + SETTLE_SECONDS
         while not has_replicas(server, primaries):
             if time.monotonic() > deadline:
-                raise TimeoutError(f"waited {SETTLE_SECONDS} s until the replicas of Redis Cluster are in sync")
+                raise TimeoutError(f"waited {SETTLE_SECONDS} s until the replicas of {name} are in sync")
             time.sleep(0.05)
         yield Server(name, server.nodes)
 

@@ -57,6 +57,11 @@ class Table:
         """Whether a peer does better."""
         return self.ratio(row) < 1 if self.more_is_better else self.ratio(row) > 1
 
+    def marked_ratio(self, row: Row) -> str:
+        """The ratio to the best peer, marked if it is a loss."""
+        times = f"{self.ratio(row):.2f}"
+        return f"**{times} {MARK}**" if self.is_worse(row) else times
+
     def rows(self) -> Iterator[str]:
         first, *others = self.names[:-1]
         ratios = [f"x {first}", "x best"] if others else ["x"]
@@ -66,8 +71,7 @@ class Table:
             cells = [spread(figures[name], self.form) for name in self.names]
             if others:
                 cells.append(f"{self.ratio(row, first):.2f}")
-            times = f"{self.ratio(row):.2f}"
-            cells.append(f"**{times} {MARK}**" if self.is_worse(row) else times)
+            cells.append(self.marked_ratio(row))
             yield "| " + " | ".join([*row, *cells]) + " |"
 
     def verdict(self) -> str:

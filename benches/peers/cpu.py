@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import load
 from figures import rotated, tell
-from servers import OURS, Server, columns, info, settle, side_by_side
+from servers import OURS, Server, columns, limit_memory, settle, side_by_side
 from table import Table
 
 KEYS = 1_000_000
@@ -135,14 +135,6 @@ def new_keys(server: Server, share: int) -> Iterator[tuple[str, load.Sample]]:
         for _ in range(2):
             full = at_the_limit(server, share)
         yield f"{NEW.label}, memory is full", full
-
-
-def limit_memory(server: Server) -> None:
-    """Sets `maxmemory` to what is in use, so that each new key evicts another one."""
-    with server.nodes[0].connect(timeout=60) as connection:
-        for setting in (("maxmemory-policy", "allkeys-lru"), ("maxmemory", info(server.nodes[0])["used_memory"])):
-            if connection("CONFIG", "SET", *setting) != "OK":
-                raise RuntimeError(f"{server.name} refuses {setting}")
 
 
 def at_the_limit(server: Server, share: int) -> load.Sample:

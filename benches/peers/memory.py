@@ -8,19 +8,16 @@ from collections.abc import Callable, Iterable
 
 import load
 from figures import tell
-from servers import OURS, Connection, Server, alone, columns, info, settle
+from servers import OURS, Server, alone, columns, info, settle
 from table import Table
+from writes import BATCH, KEY_BYTES, OK, same_size, write, write_by
 
 KEYS = 2_000_000
-KEY_BYTES = 16
 # Values of the same size, and whether their keys have a deadline.
 CASES = {"32 B": (32, False), "32 B, with a deadline": (32, True), "256 B": (256, False)}
 # Sizes of values that are overwritten: each of so many from the least on is as likely as the others.
 LEAST, SIZES = 16, 128
 OVERWRITTEN = 4
-# Commands that are sent before their replies are read.
-BATCH = 1_000
-OK = b"+OK\r\n"
 # Memory is steady when it went down by less than one part in so many over some seconds. An allocator gives back what it
 # has no use for only after ten.
 STEADY, STEADY_SECONDS, PATIENCE = 1_000, 3, 30
@@ -109,38 +106,12 @@ def churn(server: Server, keys: int, seed: int, table: Table) -> None:
     table.add(("used_memory",), server, (used(server) - before[1]) / live)
 
 
-def same_size(size: int, has_deadline: bool) -> Callable[[range], Iterable[bytes]]:
-    """SET with values of the same size; deadlines are three hours to a day away."""
-    value = b"$%d\r\n%s\r\n" % (size, b"v" * size)
-    if has_deadline:
-        form = b"*5\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n" + value + b"$2\r\nEX\r\n$5\r\n%d\r\n"
-        return lambda numbers: (form % (number, 10_000 + number % 80_000) for number in numbers)
-    form = b"*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n" + value
-    return lambda numbers: (form % number for number in numbers)
-
-
 def random_size(sizes: bytes) -> Callable[[range], Iterable[bytes]]:
     """SET with a value of the size that is said for each key."""
     forms = [
         b"*3\r\n$3\r\nSET\r\n$16\r\nkey:%%012d\r\n$%d\r\n%s\r\n" % (size, b"v" * size) for size in range(LEAST + SIZES)
     ]
     return lambda numbers: (forms[sizes[number]] % number for number in numbers)
-
-
-def write(server: Server, keys: int, commands: Callable[[range], Iterable[bytes]]) -> None:
-    """Sends the commands of so many keys, each of which has to be answered with OK."""
-    with server.nodes[0].connect(timeout=60) as connection:
-        write_by(connection, server, keys, commands)
-
-
-def write_by(connection: Connection, server: Server, keys: int, commands: Callable[[range], Iterable[bytes]]) -> None:
-    """Does what `write` does, by a connection that stays open."""
-    for first in range(0, keys, BATCH):
-        numbers = range(first, min(first + BATCH, keys))
-        connection.socket.sendall(b"".join(commands(numbers)))
-        replies = connection.replies.read(len(OK) * len(numbers))
-        if replies != OK * len(numbers):
-            raise load.Failure(f"{server.name} refuses SET: {replies!r:.200}")
 
 
 def resident(server: Server) -> int:

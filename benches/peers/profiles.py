@@ -15,7 +15,7 @@ from typing import Any
 import cpu
 import load
 from figures import tell
-from servers import Server, ringfort, settle, side_by_side
+from servers import Server, limit_memory, ringfort, settle, side_by_side
 
 # Samples a second: no divisor of the kernel's own tick.
 RATE = 997
@@ -85,7 +85,7 @@ def profile(options: argparse.Namespace) -> list[Split]:
     with ringfort("Ringfort", 1, options.binary, "--threads", "1") as node:
         tell(options, 0, node, "new keys, and where memory is full")
         split.rows["new keys, -P 16", node.name] = sampled(node, cpu.NEW, options.share)
-        cpu.limit_memory(node)
+        limit_memory(node)
         cpu.at_the_limit(node, options.share)
         split.rows["new keys, memory is full, -P 16", node.name] = sampled(node, cpu.NEW, options.share)
     with ringfort("Ringfort", 3, options.binary) as cluster:

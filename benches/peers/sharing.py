@@ -8,9 +8,10 @@ import time
 
 import load
 from figures import tell
-from hits import SHARES, read, replay
+from hits import SHARES
 from servers import CLUSTER_DOOR, OURS, SETTLE_SECONDS, Connection, Server, info, ringfort, settle
 from table import Table
+from traces import read, replay
 
 POLICIES = ("allkeys-lru", "allkeys-s3fifo")
 ONE, THREE = "one node", f"{OURS}, three nodes"

@@ -151,9 +151,3 @@ def test_what_was_left_out_is_named_with_its_reason():
     result.leave_out("ours answers `ERR`", "stream", "10")
     assert result.is_left_out("stream", "10") and not result.is_left_out("stream", "100")
     assert result.markdown().endswith("\n\n- Not measured: stream, 10, since ours answers `ERR`.\n")
-
-
-def test_figures_of_both_sections_have_a_place(script):
-    text = (BENCHES / "families/README.md").read_text()
-    for section in script.SCRIPT.sections:
-        assert "some figures" in script.SCRIPT.put(text, section, "some figures")

@@ -1,9 +1,12 @@
 """benches/peers: its figures are of all tests that ran, and an error reply is never taken for a fast answer."""
 
+import argparse
 import importlib.machinery
 import importlib.util
+import json
 import pathlib
 import sys
+import unittest.mock
 
 import pytest
 
@@ -51,7 +54,7 @@ def test_each_test_has_a_sample_with_its_share_of_cpu_time(server):
     samples = load.run(server, 1000, "-t", "set,get,lpush", "-P", "10")
     assert [sample.test for sample in samples] == ["SET", "GET", "LPUSH"]
     assert [sample.cpu for sample in samples] == pytest.approx([1.0, 1.0, 1.0])
-    assert all(sample.rate > 0 for sample in samples)
+    assert all(sample.rate > 0 and sample.latency > 0 for sample in samples)
 
 
 def test_error_reply_that_a_client_sees_fails(server, address):
@@ -80,7 +83,7 @@ def test_figures_are_medians_beside_the_first_server(script):
     for name, rates in (("redis", [100, 200, 300]), ("ringfort", [200, 100, 900])):
         for rate in rates:
             server = type("Server", (), {"name": name})
-            table.add(server, [load.Sample("SET", rate, 1 / rate), load.Sample("LPUSH (needed to ...)", 1, 1)])
+            table.add(server, [load.Sample("SET", rate, 1 / rate, 1), load.Sample("LPUSH (needed to ...)", 1, 1, 1)])
     assert table.markdown().splitlines()[:5] == [
         "**Title**",
         "",
@@ -90,11 +93,12 @@ def test_figures_are_medians_beside_the_first_server(script):
     ]
 
 
-def test_figures_take_the_place_of_the_old_ones_of_their_section(script):
-    text = (PEERS / "README.md").read_text()
-    once = script.SCRIPT.put(text, "one", "figures of one run\n")
-    twice = script.SCRIPT.put(once, "one", "figures of another\n")
-    assert "of one run" in once and "of one run" not in twice and "of another" in twice
-    assert script.SCRIPT.put(twice, "three", "third\n").count("written by") == 2
-    with pytest.raises(load.Failure, match="has no place"):
-        script.SCRIPT.put(text, "two", "")
+def test_figures_are_written_to_the_results_folder(script, tmp_path):
+    table = script.Table("Title", ["redis"])
+    bench = script.Script(PEERS / "run", {"some": lambda _: [table]}, rounds=1)
+    bench.results = tmp_path / "results"
+    options = argparse.Namespace(quick=False, keep=None, only=None, rounds=1)
+    with unittest.mock.patch("signal.signal"):
+        assert bench.run(options, machine="A machine.") == 0
+    assert (bench.results / "some.md").read_text().startswith("A machine. Made by `benches/peers/run --only some")
+    assert list(json.loads((bench.results / "figures.json").read_text())) == ["some"]

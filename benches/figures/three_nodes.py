@@ -1,0 +1,62 @@
+"""The section `cluster`: CPU time per request of three nodes beside Valkey Cluster, each with two copies of a key."""
+
+import argparse
+import binascii
+import collections
+import random
+from collections.abc import Sequence
+
+from clients import REQUESTS, Clients, connect, key
+from figures import rotated, tell
+from servers import CLUSTER_DOOR, OURS, newest_peers, redis_cluster, ringfort
+from table import Table
+
+NODES, KEYS, SLOTS = 3, 1_000_000, 16_384
+PIPELINES = (1, 16)
+# The duration of one measurement.
+SECONDS = 1
+PLAIN, AWARE = "plain", "cluster-aware"
+
+
+def cluster(options: argparse.Namespace) -> list[Table]:
+    """Ringfort with plain and with cluster-aware clients. Valkey Cluster always has cluster-aware ones."""
+    valkey = newest_peers()[0]
+    name = f"{valkey.name} Cluster"
+    heads = ("Ringfort's clients", "command", "pipeline")
+    cpu = Table("CPU time of all nodes per request in us", heads, [name, OURS], "{:.2f}")
+    keys = [key(number) for number in range(KEYS // options.share)]
+    random.Random(0).shuffle(keys)
+    with (
+        redis_cluster(name, valkey, NODES, "--repl-diskless-sync-delay", "0") as theirs,
+        ringfort(OURS, NODES, options.binary, "--threads", "1") as ours,
+    ):
+        reference = Clients(name, theirs, by_primary(theirs.port, keys))
+        plain = Clients(PLAIN, ours, {node.address[1]: keys[at::NODES] for at, node in enumerate(ours.nodes)})
+        aware = Clients(AWARE, ours, by_primary(ours.port + CLUSTER_DOOR, keys))
+        reference.fill()
+        aware.fill()
+        cases = [(command, pipeline) for pipeline in PIPELINES for command in REQUESTS]
+        for turn in range(options.rounds):
+            tell(options, turn, None, "three nodes")
+            costs = {
+                (clients, command, pipeline): clients.cpu_per_request(command, pipeline, SECONDS / options.share)
+                for command, pipeline in cases
+                for clients in rotated([reference, plain, aware], turn)
+            }
+            for clients in (plain, aware):
+                for command, pipeline in cases:
+                    row = clients.name, command, str(pipeline)
+                    cpu.add(row, theirs, costs[reference, command, pipeline])
+                    cpu.add(row, ours, costs[clients, command, pipeline])
+    return [cpu]
+
+
+def by_primary(port: int, keys: Sequence[bytes]) -> dict[int, Sequence[bytes]]:
+    """Groups keys without hash tags by the port of their primary, according to CLUSTER SLOTS."""
+    with connect(port) as connection:
+        ranges = connection("CLUSTER", "SLOTS")
+    primaries = {slot: primary[1] for first, last, primary, *_ in ranges for slot in range(first, last + 1)}
+    routes = collections.defaultdict(list)
+    for each in keys:
+        routes[primaries[binascii.crc_hqx(each, 0) % SLOTS]].append(each)
+    return dict(routes)

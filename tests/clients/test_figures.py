@@ -1,0 +1,86 @@
+"""benches/figures: the pages show what was measured, losses included, and a wrong reply ends a run."""
+
+import argparse
+import importlib.machinery
+import importlib.util
+import sys
+import types
+
+import pytest
+
+from nodes import ROOT
+
+sys.path[:0] = [str(ROOT / "benches/common"), str(ROOT / "benches/figures")]
+import clients
+import load
+import pages
+from table import Table
+from workloads import synthetic
+
+SERVERS = {"Valkey": [4.0, 4.0, 4.0], "Redis": [2.0, 2.0, 8.0], "Ringfort": [3.0, 1.0, 12.0]}
+COMMANDS = ("SET", "GET")
+
+
+@pytest.fixture(scope="module")
+def script():
+    loader = importlib.machinery.SourceFileLoader("figures_run", str(ROOT / "benches/figures/run"))
+    module = importlib.util.module_from_spec(importlib.util.spec_from_loader("figures_run", loader))
+    loader.exec_module(module)
+    return module
+
+
+def table(rows, **options):
+    result = Table("Title", ("head",) * len(rows[0]), list(SERVERS), "{:.1f}", **options)
+    for row in rows:
+        for name, figures in SERVERS.items():
+            for figure in figures:
+                result.add(row, types.SimpleNamespace(name=name), figure)
+    return result
+
+
+def measured(sections):
+    commands = [(command,) for command in COMMANDS]
+    pipelines = [(command, pipeline) for command in COMMANDS for pipeline in ("1", "16", "64")]
+    return {section: [table([(section,)])] for section in sections} | {
+        "one": [table(commands, more_is_better=True), table(commands), table(pipelines)],
+        "cluster": [table([("plain", *row) for row in pipelines])],
+        "hits": [table([("Zipf", "allkeys-lru"), ("Zipf", "allkeys-s3fifo")], more_is_better=True)],
+    }
+
+
+def test_both_pages_show_the_same_figures_and_mark_losses(script, tmp_path):
+    pages.write(ROOT, tmp_path, measured(script.SECTIONS), "A machine.")
+    page, readme = (tmp_path / pages.PAGE).read_text(), (tmp_path / pages.README).read_text()
+    assert "A machine." in page
+    assert "| SET | 16 | 4.0 (4.0 to 4.0) | 2.0 (2.0 to 8.0) | 3.0 (1.0 to 12.0) | 0.75 | **1.50 ▲** |" in page
+    assert "pipeline 16: CPU us per request | 3.0 / 3.0 | **1.50 ▲** / **1.50 ▲** | lower |" in readme
+    assert "requests per second | 3.0 / 3.0 | **0.75 ▲** / **0.75 ▲** | higher |" in readme
+
+    pages.write(tmp_path, tmp_path, measured(script.SECTIONS), "Another machine.")
+    assert (tmp_path / pages.PAGE).read_text() == page.replace("A machine.", "Another machine.")
+    assert (tmp_path / pages.README).read_text() == readme
+
+
+def test_page_without_a_block_fails():
+    with pytest.raises(load.Failure, match="exactly one pair"):
+        pages.put("# Figures\n", "one", "a table")
+
+
+@pytest.mark.parametrize(("quick", "rounds", "is_published"), [(False, 5, True), (False, 4, False), (True, 5, False)])
+def test_only_full_runs_of_five_rounds_are_published(script, quick, rounds, is_published):
+    assert (script.destination(argparse.Namespace(quick=quick, rounds=rounds)) == ROOT) == is_published
+
+
+def test_workloads_depend_only_on_their_seed():
+    assert synthetic(1, 100) == synthetic(1, 100) != synthetic(2, 100)
+
+
+def test_a_missing_key_is_not_taken_for_a_fast_reply(address):
+    server = types.SimpleNamespace(cpu_seconds=lambda: 0)
+    some = clients.Clients("plain", server, {address[1]: [clients.key(999_999_999_999)]})
+    with clients.connect(address[1]) as connection:
+        connection("FLUSHALL")
+    with pytest.raises(load.Failure, match=r"got b'\$-1"):
+        some.cpu_per_request("GET", 1, 0)
+    some.fill()
+    assert some.cpu_per_request("GET", 1, 0) == 0
