@@ -19,6 +19,7 @@ pub struct Span {
 }
 
 impl Span {
+    #[inline]
     fn of(self, buf: &[u8]) -> &[u8] {
         &buf[self.start as usize..self.end as usize]
     }
@@ -30,13 +31,29 @@ pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
     memory: Option<&'a Bytes>,
+    /// Whether `buf` is exactly these arguments in RESP.
+    is_encoded: bool,
 }
 
 impl<'a> Args<'a> {
     /// Views the parts `spans` of `buf`. Spans that do not lie within `buf` panic when they are read; those that
     /// [`Parser::parse`](crate::Parser::parse) found in `buf` do.
+    #[inline]
     pub fn new(buf: &'a [u8], spans: &'a [Span]) -> Self {
-        Self { buf, spans, memory: None }
+        Self { buf, spans, memory: None, is_encoded: false }
+    }
+
+    /// Views a command that [`whole_command`](crate::whole_command) has parsed. `command` must end where the command ends.
+    #[inline]
+    pub fn encoded(command: &'a [u8], spans: &'a [Span]) -> Self {
+        debug_assert_eq!(spans.last().map(|last| last.end as usize + 2), Some(command.len()));
+        Self { buf: command, spans, memory: None, is_encoded: true }
+    }
+
+    /// The bytes that [`encode_command`](crate::encode_command) would write, if the arguments lie in them already.
+    #[inline]
+    pub fn encoding(self) -> Option<&'a [u8]> {
+        self.is_encoded.then_some(self.buf)
     }
 
     /// Notes the memory that the arguments lie in, so that a long one can go on using it.
@@ -45,11 +62,13 @@ impl<'a> Args<'a> {
     }
 
     /// The memory that the arguments lie in, if it may be shared.
+    #[inline]
     pub fn memory(self) -> Option<&'a Bytes> {
         self.memory
     }
 
     /// Number of arguments, the command's name included.
+    #[inline]
     pub fn len(self) -> usize {
         self.spans.len()
     }
@@ -60,6 +79,7 @@ impl<'a> Args<'a> {
     }
 
     /// The argument at `index`, if there is one.
+    #[inline]
     pub fn get(self, index: usize) -> Option<&'a [u8]> {
         self.spans.get(index).map(|span| span.of(self.buf))
     }
@@ -78,7 +98,7 @@ impl<'a> Args<'a> {
 
     /// The arguments in a range; none if there are fewer.
     pub fn slice(self, range: impl SliceIndex<[Span], Output = [Span]>) -> Self {
-        Self { spans: self.spans.get(range).unwrap_or_default(), ..self }
+        Self { spans: self.spans.get(range).unwrap_or_default(), is_encoded: false, ..self }
     }
 }
 

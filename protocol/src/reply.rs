@@ -155,6 +155,8 @@ pub fn verbatim(out: &mut Vec<u8>, resp: Resp, format: &[u8; 3], bytes: &[u8]) {
 pub(crate) fn head(out: &mut Vec<u8>, kind: u8, len: usize) {
     if len < 10 {
         out.extend_from_slice(&[kind, b'0' + len as u8, b'\r', b'\n']);
+    } else if len < 100 {
+        out.extend_from_slice(&[kind, b'0' + len as u8 / 10, b'0' + len as u8 % 10, b'\r', b'\n']);
     } else {
         out.push(kind);
         out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());

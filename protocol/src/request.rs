@@ -60,6 +60,7 @@ impl Limits {
         Self { authenticated: false, ..Self::default() }
     }
 
+    #[inline]
     fn check_args(&self, count: usize) -> Result<usize, ParseError> {
         // Redis reads the count as an `int`, and refuses a larger one as invalid before it asks for authentication.
         if !self.authenticated && (UNAUTHENTICATED_ARGS + 1..=i32::MAX as usize).contains(&count) {
@@ -72,6 +73,7 @@ impl Limits {
     }
 
     /// Bytes that an argument may have now.
+    #[inline]
     fn bulk_now(&self) -> usize {
         if self.authenticated { self.bulk } else { self.bulk.min(UNAUTHENTICATED_BULK) }
     }
@@ -316,7 +318,7 @@ impl Parser {
 
 /// Parses the command that `input` begins with if it has come whole and nothing about it is odd: appends its spans and
 /// returns how many bytes it takes. All else is left to a [`Parser`]: it knows how to go on with a part of a command,
-/// and why a command is refused.
+/// and why a command is refused. The bytes that this function accepts are those that [`encode_command`] writes.
 #[inline]
 pub fn whole_command(input: &[u8], spans: &mut Vec<Span>, limits: &Limits) -> Option<usize> {
     let known = spans.len();
@@ -329,25 +331,34 @@ pub fn whole_command(input: &[u8], spans: &mut Vec<Span>, limits: &Limits) -> Op
 
 #[inline]
 fn append_whole(input: &[u8], spans: &mut Vec<Span>, limits: &Limits) -> Option<usize> {
-    if input.first() != Some(&b'*') {
-        return None;
-    }
-    let (count, mut pos) = short_length(input, 1)?;
+    let input = &input[..input.len().min(limits.frame).min(u32::MAX as usize)];
+    let (count, mut rest) = exact_head(input, b'*')?;
     limits.check_args(count).ok().filter(|count| *count > 0)?;
-    let (room, bulk_limit) = (input.len().min(limits.frame).min(u32::MAX as usize), limits.bulk_now());
+    let bulk_limit = limits.bulk_now();
     for _ in 0..count {
-        if input.get(pos) != Some(&b'$') {
-            return None;
-        }
-        let (len, start) = short_length(input, pos + 1)?;
-        let end = start + len;
-        if len > bulk_limit || end + 2 > room {
-            return None;
-        }
-        spans.push(Span { start: start as u32, end: end as u32 });
-        pos = end + 2;
+        let (len, body) = exact_head(rest, b'$').filter(|(len, _)| *len <= bulk_limit)?;
+        rest = body.get(len..)?.strip_prefix(b"\r\n")?;
+        let start = input.len() - body.len();
+        spans.push(Span { start: start as u32, end: (start + len) as u32 });
     }
-    Some(pos)
+    Some(input.len() - rest.len())
+}
+
+/// Reads a head of this kind as [`head`] writes it: its length, and the input that follows.
+#[inline(always)]
+fn exact_head(input: &[u8], kind: u8) -> Option<(usize, &[u8])> {
+    let digit = |byte: &u8| usize::from(byte - b'0');
+    match input {
+        [first, ..] if *first != kind => None,
+        [_, ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => Some((digit(ones), rest)),
+        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+            Some((digit(tens) * 10 + digit(ones), rest))
+        }
+        _ => {
+            let (len, next) = short_length(input, 1)?;
+            (input[next - 1] == b'\n').then(|| (len, &input[next..]))
+        }
+    }
 }
 
 /// A line without an end within [`Limits::inline`].

@@ -185,6 +185,9 @@ proptest! {
                     let parsed = Parser::new().parse(&input, &mut expected, &limits);
                     prop_assert_eq!(parsed, Ok(Parsed::Command { len }));
                     prop_assert_eq!(&spans[1..], &expected[..]);
+                    let args = Args::encoded(&input[..len], &expected);
+                    prop_assert_eq!(args.encoding().map(<[u8]>::to_vec), Some(encoded(&owned(args))));
+                    prop_assert_eq!(args.slice(1..).encoding(), None);
                 } else {
                     prop_assert_eq!(&spans, &kept);
                 }
@@ -193,6 +196,16 @@ proptest! {
         let mut spans = Vec::new();
         let found = whole_command(&encoded(&args), &mut spans, &Limits::default());
         prop_assert_eq!((found, spans.len()), (Some(encoded(&args).len()), args.len()));
+    }
+
+    #[test]
+    fn a_command_with_another_line_end_is_left_to_the_parser(args in vec(vec(b'a'..=b'z', 0..120), 1..4)) {
+        let bytes = encoded(&args);
+        for at in (0..bytes.len()).filter(|at| matches!(bytes[*at], b'\r' | b'\n')) {
+            let mut changed = bytes.clone();
+            changed[at] = b'x';
+            prop_assert_eq!(whole_command(&changed, &mut Vec::new(), &Limits::default()), None);
+        }
     }
 
     #[test]
