@@ -5,6 +5,7 @@ use ringfort_protocol::Args;
 use super::{CommandError, Cx, Done, Handler};
 
 /// Runs the handler. Puts its reply, or its error, into `cx.out`, and its changes into the log.
+#[inline]
 pub fn run(handler: Handler, cx: &mut Cx<'_>, args: Args<'_>) -> Done {
     let mark = cx.out.mark();
     let done = attempt(handler, cx, args).unwrap_or_else(|error| {
@@ -19,10 +20,11 @@ pub fn run(handler: Handler, cx: &mut Cx<'_>, args: Args<'_>) -> Done {
 }
 
 /// Like [`run`], for callers that handle errors themselves: returns the error and does not put it into `cx.out`.
+#[inline]
 pub fn attempt(handler: Handler, cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let done = handler(cx, args)?;
     if done == Done::Changed {
-        cx.db.log_command(cx.key(0), args.iter());
+        cx.db.log_args(cx.key(0), args);
     }
     Ok(done)
 }

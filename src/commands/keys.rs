@@ -147,6 +147,7 @@ impl KeySpec {
     }
 
     /// The index of its key, if it has exactly one whatever the arguments are.
+    #[inline]
     pub fn only(&self) -> Option<usize> {
         match (self.begin, self.find) {
             (Begin::Index(index), Find::Range { last: 0, .. }) => Some(index.into()),

@@ -138,6 +138,7 @@ impl Command {
     };
 
     /// Whether it accepts this number of arguments, its name included.
+    #[inline]
     pub fn takes(&self, args: usize) -> bool {
         match usize::try_from(self.arity) {
             Ok(exactly) => args == exactly,
@@ -147,6 +148,7 @@ impl Command {
 
     /// The index of its key, if it has exactly one whatever the arguments are. `None` for a container: ask its
     /// subcommands.
+    #[inline]
     pub fn only_key(&self) -> Option<usize> {
         if let ([spec], []) = (self.keys, self.subcommands) { spec.only() } else { None }
     }
@@ -655,8 +657,13 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// Finds a command by its name, like [`find`]. Faster if it is `recent`, the command that was found last.
+#[inline]
 pub fn find_again(name: &[u8], recent: Option<&'static Command>) -> Option<&'static Command> {
-    recent.filter(|recent| recent.name.as_bytes().eq_ignore_ascii_case(name)).or_else(|| find(name))
+    // The names of commands are in lower case.
+    let is_named = |known: &[u8]| {
+        known.len() == name.len() && known.iter().zip(name).all(|(a, b)| *a == b.to_ascii_lowercase())
+    };
+    recent.filter(|recent| is_named(recent.name.as_bytes())).or_else(|| find(name))
 }
 
 /// Finds the command or subcommand that these arguments name, and checks their number.

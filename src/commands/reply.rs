@@ -72,6 +72,7 @@ impl Reply {
     }
 
     /// Where the reply ends now.
+    #[inline]
     pub fn mark(&self) -> Mark {
         Mark(self.bytes.len(), self.shared.len())
     }
@@ -106,6 +107,7 @@ impl Reply {
     }
 
     /// Bytes that were written since `mark`, large values included.
+    #[inline]
     pub fn len_since(&self, mark: Mark) -> usize {
         let shared = self.shared.get(mark.1..).unwrap_or_default();
         let large: usize = shared.iter().map(|shared| shared.1.len()).sum();
@@ -113,6 +115,7 @@ impl Reply {
     }
 
     /// The bytes that were written since `mark`, without the large values.
+    #[inline]
     pub fn since(&self, mark: Mark) -> &[u8] {
         self.bytes.get(mark.0..).unwrap_or_default()
     }
@@ -171,6 +174,7 @@ impl Reply {
     }
 
     /// `+OK`.
+    #[inline]
     pub fn ok(&mut self) {
         self.bytes.extend_from_slice(b"+OK\r\n");
     }
@@ -206,6 +210,7 @@ impl Reply {
     }
 
     /// A string.
+    #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if !self.is_beyond_bound() {
             reply::bulk(&mut self.bytes, bytes);

@@ -518,6 +518,12 @@ impl Config {
         self.settings.load_full()
     }
 
+    /// The settings in force, for a short use. Unlike [`Config::load`], it writes no memory that threads share.
+    #[inline]
+    pub fn peek(&self) -> arc_swap::Guard<Arc<Settings>> {
+        self.settings.load()
+    }
+
     /// Puts changed settings in force.
     pub fn store(&self, settings: Settings) {
         self.settings.store(Arc::new(settings));

@@ -28,7 +28,7 @@ use crate::{
         pressure::Pressure,
     },
     runtime::lock::lock,
-    store::{Access, Policy, Rules, Store},
+    store::{Access, Estimate, Policy, Rules, Store},
 };
 
 /// The logs of all shards together take at most one byte in this many of `maxmemory`, even if their own budget is
@@ -172,6 +172,7 @@ impl Memory {
     }
 
     fn measure(&self, store: &Store, buffered: u64) -> Measurement {
+        store.update_estimate();
         let account = account(store);
         let now = if self.is_measured { measure() } else { None };
         let (allocator, caches) =
@@ -202,18 +203,25 @@ impl Memory {
     }
 
     /// Bytes in use: what `maxmemory` limits.
-    #[inline]
     pub fn used(&self, store: &Store) -> u64 {
         account(store) + self.beyond.load(Relaxed)
+    }
+
+    /// [`Memory::used`] by [`Store::estimate`], for checks before each write.
+    #[inline]
+    pub fn estimate_used(&self, store: &Store) -> u64 {
+        let Estimate { entries, logs, .. } = store.estimate();
+        (entries + logs + store.dropping()) as u64 + self.beyond.load(Relaxed)
     }
 
     /// The present use against the limit.
     pub fn gauge(&self, store: &Store, settings: &Settings) -> Gauge {
         let limit = Some(self.limit(settings)).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-        let (logs, base) = (store.log_bytes() as u64, store.used() as u64 + self.beyond.load(Relaxed));
+        let Estimate { entries, copies, logs } = store.estimate();
+        let (logs, base) = (logs as u64, entries as u64 + self.beyond.load(Relaxed));
         let kept = base + logs.min(limit / LOG_SHARE_WHEN_FULL);
         let used = base + logs + store.dropping() as u64;
-        let replicates = store.used_by_copies() > 0 || !store.quotas.all().is_empty();
+        let replicates = copies > 0 || !store.quotas.all().is_empty();
         let (bytes, share) = if replicates { REPLICATED_SLACK } else { SLACK };
         let slack = bytes + limit / share;
         let before = self.ceiling.load(Relaxed);
@@ -296,7 +304,6 @@ impl Memory {
 }
 
 /// The store's own account: the bytes of entries, logs, and removed values that are not freed yet.
-#[inline]
 fn account(store: &Store) -> u64 {
     (store.used() + store.log_bytes() + store.dropping()) as u64
 }

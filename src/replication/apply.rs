@@ -7,11 +7,14 @@ use smallvec::{SmallVec, smallvec};
 use crate::{
     commands::{self, Command, Cx, Reply, Run, error::is_error},
     node::Node,
-    store::{Access, DATABASES, Db, Key, Locked, Shard, log, slot_rules},
+    store::{Access, DATABASES, Db, Intent, Key, Locked, Probe, Shard, log, slot_rules},
 };
 
 /// How many records are parsed before the first of them is applied, so that all of their keys can be prefetched.
 const AHEAD: usize = 32;
+
+/// The keys of this many records of a message are prefetched together with those of other messages, by a [`KeyFinder`].
+const SCOUTED: usize = 4;
 
 /// How many spans of arguments a connection keeps memory for.
 const SPANS_KEPT: usize = 4096;
@@ -41,7 +44,7 @@ struct Seen<'a> {
 impl Applier {
     /// Makes an applier that goes by the settings and the time of this moment.
     pub fn new(node: &Node) -> Self {
-        let settings = node.config.load();
+        let settings = node.config.peek();
         let access = Access {
             now: node.clock.wall_ms(),
             lfu: settings.policy.is_lfu(),
@@ -58,22 +61,34 @@ impl Applier {
     pub fn apply(&mut self, node: &Node, shard: &mut Shard, bytes: &[u8]) -> bool {
         // The log gets the records as they came, not what the handlers would log.
         let log = std::mem::take(&mut shard.core.log);
+        // With random keys, most messages have few records.
+        let is_sound = if log::records(bytes).nth(SCOUTED).is_none() {
+            log::records(bytes).all(|(db, command)| {
+                self.spans.clear();
+                self.look(shard, db, command).is_some_and(|record| self.run(node, shard, &record))
+            })
+        } else {
+            self.apply_in_batches(node, shard, bytes)
+        };
+        shard.core.log = log;
+        is_sound
+    }
+
+    fn apply_in_batches(&mut self, node: &Node, shard: &mut Shard, bytes: &[u8]) -> bool {
         let mut records = log::records(bytes);
-        let is_sound = loop {
+        loop {
             let next: SmallVec<[_; AHEAD]> = records.by_ref().take(AHEAD).collect();
             if next.is_empty() {
-                break true;
+                return true;
             }
             let mut rest = &next[..];
             while let Some(applied) = self.apply_some(node, shard, rest) {
                 rest = &rest[applied..];
             }
             if !rest.is_empty() {
-                break false;
+                return false;
             }
-        };
-        shard.core.log = log;
-        is_sound
+        }
     }
 
     /// Applies records up to one that changes the slots of keys, and returns their number. `None` if there are none, or
@@ -82,10 +97,7 @@ impl Applier {
         self.spans.clear();
         let mut seen = SmallVec::<[Seen<'_>; AHEAD]>::new();
         for (db, bytes) in records {
-            let Some(record) = self.look(shard, *db, bytes) else {
-                tracing::error!(shard = %shard.core.id, "a record of the log is no valid command; the copy is dropped");
-                return None;
-            };
+            let record = self.look(shard, *db, bytes)?;
             let changes_slots = record.command.name == slot_rules::RECORD;
             seen.push(record);
             if changes_slots {
@@ -103,7 +115,18 @@ impl Applier {
         (is_sound && !seen.is_empty()).then_some(seen.len())
     }
 
+    /// Parses a record, and logs an error if it is no valid command.
+    #[inline]
     fn look<'a>(&mut self, shard: &Shard, db: u8, bytes: &'a [u8]) -> Option<Seen<'a>> {
+        let record = self.parse_record(shard, db, bytes);
+        if record.is_none() {
+            tracing::error!(shard = %shard.core.id, "a record of the log is no valid command; the copy is dropped");
+        }
+        record
+    }
+
+    #[inline]
+    fn parse_record<'a>(&mut self, shard: &Shard, db: u8, bytes: &'a [u8]) -> Option<Seen<'a>> {
         let from = self.spans.len();
         if db >= DATABASES {
             return None;
@@ -167,10 +190,12 @@ pub struct KeyFinder {
 }
 
 impl KeyFinder {
-    /// The database and the key of the first record, if its command always has exactly one key. The key has only its
-    /// hash and its slot, not its name.
-    pub fn first_key(&mut self, node: &Node, records: &[u8]) -> Option<(u8, Key<'static>)> {
-        let (db, record) = log::records(records).next()?;
+    /// Probes for the keys of the first records, as far as their commands always have exactly one key.
+    pub fn probes(&mut self, node: &Node, records: &[u8]) -> impl Iterator<Item = Probe> {
+        log::records(records).take(SCOUTED).filter_map(move |(db, record)| self.probe(node, db, record))
+    }
+
+    fn probe(&mut self, node: &Node, db: u8, record: &[u8]) -> Option<Probe> {
         self.spans.clear();
         self.spans.shrink_to(SPANS_KEPT);
         whole_command(record, &mut self.spans, &Limits::BETWEEN_NODES).filter(|_| db < DATABASES)?;
@@ -178,6 +203,6 @@ impl KeyFinder {
         self.recent = commands::find_again(args.at(0), self.recent);
         let command = self.recent.filter(|command| command.takes(args.len()))?;
         let key = node.store.key(args.at(command.only_key()?));
-        Some((db, Key::unnamed(key.hash, key.slot)))
+        Some(Probe::new(db, key, Intent::Write))
     }
 }

@@ -171,7 +171,7 @@ impl Follower {
                 Received::Taken
             }),
             (Kind::AckNow, _) => Received::Taken,
-            _ => self.sink.receive(message),
+            _ => self.sink.receive(&self.node, message),
         }
     }
 

@@ -112,7 +112,7 @@ impl Shipper {
             let Some(Sender { source, stream }) = &mut **sender else { continue };
             // If bytes are left over, the task waits for the socket.
             let is_clear = source.out.is_empty();
-            grown.iter().for_each(|shard| source.pump(*shard));
+            grown.iter().for_each(|shard| source.pump_with(&self.node, *shard));
             if let Some(usage) = usage.filter(|_| source.usage_due().is_some()) {
                 source.report(usage);
             }

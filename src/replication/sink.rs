@@ -86,29 +86,26 @@ impl Sink {
 
     /// Prefetches the keys of the next messages in `input`. Returns how many bytes these messages take.
     pub fn look_ahead(&mut self, input: &[u8]) -> usize {
-        let (mut keys, mut first, mut used) = (SmallVec::<[_; AHEAD]>::new(), None, 0);
+        let (mut probes, mut used) = (SmallVec::<[_; 2 * AHEAD]>::new(), 0);
         for _ in 0..AHEAD {
             let Ok(Some((message, len))) = wire::split(&input[used..]) else { break };
             used += len;
-            if let Some((db, key)) = self.scout.first_key(&self.node, message.bytes)
-                && *first.get_or_insert(db) == db
-                && message.shard.0 < self.node.store.shards()
-            {
-                keys.push(key);
+            probes.extend(self.scout.probes(&self.node, message.bytes));
+            if probes.len() >= AHEAD {
+                break;
             }
         }
-        if let Some(db) = first.filter(|_| keys.len() > 1) {
-            self.node.store.prefetch(db, &keys);
+        if probes.len() > 1 {
+            self.node.store.prefetch_all(&mut probes);
         }
         used
     }
 
-    /// Handles a message from the primary.
-    pub fn receive(&mut self, message: &Message<'_>) -> Received {
+    /// Handles a message from the primary. It borrows the sink's node, whose reference count all threads share.
+    pub fn receive(&mut self, node: &Node, message: &Message<'_>) -> Received {
         if message.shard.0 >= self.node.store.shards() || i64::try_from(message.offset.0).is_err() {
             return Received::Nonsense;
         }
-        let node = Arc::clone(&self.node);
         let Some(mut shard) = node.store.try_lock(message.shard) else { return Received::Later };
         if let Some((handled, _)) = self.counts.as_mut().filter(|_| message.kind == Kind::Records) {
             *handled += 1;
@@ -119,7 +116,7 @@ impl Sink {
             return Received::Taken;
         }
         let (role, epoch, end) = (shard.core.role, shard.core.epoch, shard.core.log.end());
-        let received = self.handle(&node, &mut shard, message);
+        let received = self.handle(node, &mut shard, message);
         let core = &shard.core;
         assert!(core.epoch >= epoch, "the epoch of a copy never decreases");
         assert!(
@@ -342,7 +339,10 @@ mod tests {
         while let Some((message, len)) = wire::split(recorded).unwrap() {
             recorded = &recorded[len..];
             if wire::hello(&message).is_none() {
-                assert!(matches!(sink.receive(&message), Received::Taken), "{message:?}");
+                assert!(
+                    matches!(sink.receive(&Arc::clone(&sink.node), &message), Received::Taken),
+                    "{message:?}"
+                );
             }
             if message.kind == Kind::CopyEnd {
                 ends.push((Kind::Ack, message.shard, message.offset));
@@ -371,7 +371,7 @@ mod tests {
         }
         let message =
             Message { kind, shard: SHARD, epoch: Epoch(epoch), offset: Offset(offset), bytes: &bytes };
-        assert_eq!(sink.receive(&message), Received::Taken);
+        assert_eq!(sink.receive(&Arc::clone(&sink.node), &message), Received::Taken);
     }
 
     /// A replica with 100 keys at offset 70 of epoch 1, which has received 50 keys of a full sync in epoch 2.
@@ -432,7 +432,7 @@ mod tests {
         let mut sink = Sink::new(Arc::new(Node { store: Store::new(2, 0), ..testing::node() }));
         let mut receive = |kind, shard, offset| {
             let message = Message { kind, shard, epoch: Epoch(1), offset: Offset(offset), bytes: &[] };
-            assert_eq!(sink.receive(&message), Received::Taken);
+            assert_eq!(sink.receive(&Arc::clone(&sink.node), &message), Received::Taken);
         };
         for shard in [kept, dropped] {
             receive(Kind::Copy, shard, 0);

@@ -419,26 +419,30 @@ impl Source {
 
     /// Sends new records of a shard's log, if the replica follows it. While other shards wait for room, it waits, too.
     pub fn pump(&mut self, id: ShardId) {
+        self.pump_with(&Arc::clone(&self.node), id);
+    }
+
+    /// Like [`Source::pump`], but borrows the node, whose reference count all threads share.
+    pub(super) fn pump_with(&mut self, node: &Node, id: ShardId) {
         self.has_backlog |= self.copying == Some(id);
         if !self.ran_out_of_room {
-            self.send_log(id);
+            self.send_log(node, id);
         } else if self.follows(id) {
             self.unfinished.insert(id);
         }
     }
 
-    fn send_log(&mut self, id: ShardId) {
+    fn send_log(&mut self, node: &Node, id: ShardId) {
         let Some(Follower { epoch, state: State::Following, mut sent, .. }) =
             self.followers.get(&id).copied()
         else {
             return;
         };
-        let node = Arc::clone(&self.node);
         let is_finished = loop {
             if self.out.len() >= OUT_LIMIT {
                 break false;
             }
-            let Some(mut shard) = self.lock(&node, id) else { break false };
+            let Some(mut shard) = self.lock(node, id) else { break false };
             if !leads(&shard, epoch) {
                 // The shard may not have its new role yet.
                 break false;
@@ -506,7 +510,7 @@ impl Source {
         for id in in_turn.copied().collect::<Vec<_>>() {
             if self.out.len() < OUT_LIMIT && self.follows(id) {
                 self.next_log = ShardId(id.0 + 1);
-                self.send_log(id);
+                self.send_log(&Arc::clone(&self.node), id);
             }
         }
         let copies = self.advance_copies(may_copy);

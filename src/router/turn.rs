@@ -3,7 +3,10 @@
 //! A command runs if the node holds its lease at the start of the turn. Its reply leaves only if the same incarnation still
 //! holds the lease at the end, by the exact clock.
 
-use std::{mem, sync::atomic::Ordering};
+use std::{
+    mem,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::Router;
 use crate::{clients::Pause, env::Ticker};
@@ -100,7 +103,10 @@ impl Router {
 
     /// Reloads the settings, which a command may have changed.
     pub fn reload_settings(&mut self) {
-        self.settings = self.node.config.load();
+        let settings = self.node.config.peek();
+        if !Arc::ptr_eq(&settings, &self.settings) {
+            self.settings = Arc::clone(&settings);
+        }
         self.node.store.feed.want(self.settings.events.any() || self.node.pubsub.any_tracks());
         self.node.store.feed.want_misses(self.settings.events.misses());
         self.turn.pause = self.node.clients.pause(self.now.boot);

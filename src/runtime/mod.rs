@@ -6,5 +6,6 @@ pub mod outgoing;
 pub mod rest;
 pub mod signal;
 pub mod stopping;
+pub mod striped;
 pub mod tasks;
 pub mod ticks;

@@ -10,6 +10,7 @@ use super::{
 
 /// One database of a shard.
 #[derive(Debug)]
+#[repr(C)]
 pub(super) struct Database {
     /// One for each slot of the shard.
     pub(super) tables: Box<[Ordered<Spot>]>,
@@ -17,6 +18,9 @@ pub(super) struct Database {
 }
 
 impl Database {
+    /// A read needs only this many bytes from the start of a database: its tables and the segments of its heap.
+    pub(super) const READ_BYTES: usize = std::mem::offset_of!(Self, heap) + size_of::<Vec<u8>>();
+
     /// An empty one.
     pub(super) fn new(slots: u16) -> Self {
         Self { tables: (0..slots).map(|_| Ordered::default()).collect(), heap: Heap::default() }

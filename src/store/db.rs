@@ -53,6 +53,7 @@ impl<'a> Locked<'a> {
         Self { shards, slots_per_shard }
     }
 
+    #[inline]
     fn index(&self, slot: u16) -> usize {
         if self.shards.len() == 1 {
             return 0;
@@ -108,6 +109,7 @@ impl Lookups {
 
 impl<'a> Db<'a> {
     /// Opens database `number` of the locked shards.
+    #[inline]
     pub fn new(locked: Locked<'a>, number: u8, now: u64, access: Access) -> Self {
         Self { locked, number, now, retry_at: None, access, lookups: Lookups::default() }
     }
@@ -123,6 +125,7 @@ impl<'a> Db<'a> {
     }
 
     /// The value of a key, if it has one that has not expired. Marks the key as used.
+    #[inline]
     pub fn read(&self, key: Key<'_>) -> Option<Value<'_>> {
         let entry = self.looked_up(key)?;
         self.access.touch(&entry.spot.clock);
@@ -171,6 +174,7 @@ impl<'a> Db<'a> {
         core.epoch == epoch && core.is_unchanged(self.number, key, mark)
     }
 
+    #[inline]
     fn looked_up(&self, key: Key<'_>) -> Option<Entry<'_>> {
         let shard = self.shard(key);
         let entry = self.live(shard, key);
@@ -194,6 +198,7 @@ impl<'a> Db<'a> {
         self.locked.shards[0].key(name)
     }
 
+    #[inline]
     pub(super) fn shard(&self, key: Key<'_>) -> &Shard {
         self.locked.shards[self.locked.index(key.slot)]
     }
@@ -203,14 +208,16 @@ impl<'a> Db<'a> {
         self.locked.shards[index]
     }
 
+    #[inline]
     fn live<'s>(&self, shard: &'s Shard, key: Key<'_>) -> Option<Entry<'s>> {
         let entry = shard.entry(self.number, shard.lookup(self.number, key)?);
         (!entry.is_over(self.now)).then_some(entry)
     }
 
     /// The command has changed nothing after all: nobody is told of keys that it has opened for change.
+    #[inline]
     pub fn untouch(&mut self) {
-        for shard in self.locked.shards.iter_mut() {
+        for shard in self.locked.shards.iter_mut().filter(|shard| !shard.core.touched.borrow().is_empty()) {
             shard.core.touched.get_mut().retain(|touched| touched.by != By::Command);
         }
     }
@@ -280,6 +287,20 @@ impl<'a> Db<'a> {
         let index = self.locked.index(key.slot);
         let db = self.number;
         self.locked.shards[index].core.log_effect(db, Some(key), command);
+    }
+
+    /// Like [`Db::log_command`], but copies the command's encoding if it has one.
+    #[inline]
+    pub fn log_args(&mut self, key: Key<'_>, args: Args<'_>) {
+        let core = &mut self.locked.shards[self.locked.index(key.slot)].core;
+        match args.encoding() {
+            Some(command) if core.copies.is_empty() => {
+                let start = core.log.end();
+                core.log.append_encoded(self.number, command);
+                core.note_unreplicated(Scope::Key(key.hash), start);
+            }
+            _ => core.log_effect(self.number, Some(key), args.iter()),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use ringfort_cluster::ShardId;
 use smallvec::SmallVec;
 
 use super::{
-    Store,
+    Key, Probe, Store,
     database::Database,
     entry::Spot,
     evict::{Access, Policy},
@@ -33,7 +33,10 @@ use super::{
 use crate::env::random::Dice;
 
 /// How many keys are chosen at a time, if the shard has enough to choose from.
-const CHOSEN: usize = 8;
+const CHOSEN: usize = 16;
+
+/// A shard with fewer keys than this gives half as many, because their memory stays unused until it gets new keys.
+const MANY_KEYS: u32 = 1_024;
 
 /// How many candidates the pool keeps, as in Redis.
 const POOL: usize = 16;
@@ -43,6 +46,9 @@ const NEIGHBOURS: usize = 3;
 
 /// How many shards are drawn at a time.
 const DRAWN: usize = 16;
+
+/// The ages of this many evicted keys are reported together, because all threads share the mean.
+const AGES_PER_REPORT: u64 = 32;
 
 /// Which keys may be evicted, and in what order.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +70,8 @@ pub enum Eviction {
         shard: ShardId,
         /// Whether its shard keeps a log, so that replicas must learn of the removal.
         logged: bool,
+        /// Whether its shard has changes to report to subscribers or blocked clients.
+        is_watched: bool,
         /// The bytes that it took.
         bytes: usize,
     },
@@ -81,6 +89,8 @@ pub struct Evictor {
     drawn: Vec<ShardId>,
     /// The next ones to go, the best one last.
     chosen: SmallVec<[Candidate; CHOSEN]>,
+    /// The number of evicted keys that the store's mean age lacks, and the sum of their ages in milliseconds.
+    unreported: (u64, u64),
 }
 
 /// A key that may be evicted, unless it was used, changed or removed since.
@@ -99,6 +109,7 @@ struct Candidate {
 }
 
 impl Candidate {
+    #[inline]
     fn new(shard: ShardId, sample: Sample<'_>, policy: Policy) -> Self {
         let Sample { db, slot, spot, .. } = sample;
         let deadline = if policy == Policy::VolatileTtl { sample.entry().deadline() } else { None };
@@ -107,6 +118,7 @@ impl Candidate {
     }
 
     /// The candidate with the highest rank is evicted first.
+    #[inline]
     fn rank(&self, rules: &Rules) -> u64 {
         match rules.policy {
             Policy::NoEviction | Policy::AllKeysRandom | Policy::VolatileRandom => 0,
@@ -166,14 +178,29 @@ impl Evictor {
                     store.grown.add(best.shard);
                 }
                 store.settle(&mut shard);
-                store.note_evicted_age(best.idle_ms(store, rules));
+                self.note_age(store, best.idle_ms(store, rules));
                 if rules.policy.is_s3fifo() {
-                    store.admission.give_up(best.hash, store.outlines.keys());
+                    store.admission.give_up(best.hash, store.outlines.estimate_keys());
                 }
-                return Eviction::Gone { shard: best.shard, logged, bytes: before - shard.core.used };
+                let is_watched = shard.core.has_changed() || !shard.core.touched.get_mut().is_empty();
+                return Eviction::Gone {
+                    shard: best.shard,
+                    logged,
+                    is_watched,
+                    bytes: before - shard.core.used,
+                };
             }
         }
         Eviction::Missed
+    }
+
+    fn note_age(&mut self, store: &Store, ms: u64) {
+        let (count, sum) = (self.unreported.0 + 1, self.unreported.1 + ms);
+        let is_due = count == AGES_PER_REPORT || store.evicted_age_ms() == 0 && sum > 0;
+        if is_due {
+            store.note_evicted_ages(count, sum);
+        }
+        self.unreported = if is_due { (0, 0) } else { (count, sum) };
     }
 
     /// Chooses the next keys to go. Returns `false` if no key may be evicted.
@@ -184,7 +211,7 @@ impl Evictor {
         let samples = if rules.policy.is_random() { 1 } else { rules.samples };
         // A shard on which a command runs is left for the next time.
         let lock = |id| store.try_lock(id).filter(|shard| shard.core.role == Role::Primary);
-        let mut shown = 0;
+        let (mut shown, mut count) = (0, 1);
         // Where values are large, one shard has too few keys to choose from.
         for look in 0..samples.min(DRAWN) {
             if self.drawn.is_empty() {
@@ -200,22 +227,18 @@ impl Evictor {
             let id = self.drawn.swap_remove(dice.roll() as usize % self.drawn.len());
             if let Some(mut shard) = lock(id) {
                 shard.prepare_sampling(rules.policy.is_volatile());
-                shown += self.look_at(&shard, samples, rules, &mut || dice.roll());
+                count = if shard.core.keys >= MANY_KEYS { CHOSEN } else { CHOSEN / 2 };
+                shown += self.look_at(&shard, samples * count, rules, &mut || dice.roll());
             }
         }
-        self.take_best((shown / samples).clamp(1, CHOSEN), rules, || dice.roll());
-        for step in [Shard::prefetch_spot, Shard::prefetch_item] {
-            for chosen in &self.chosen {
-                if let Some(shard) = lock(chosen.shard) {
-                    step(&shard, chosen);
-                }
-            }
-        }
+        self.take_best((shown / samples).clamp(1, count), rules, || dice.roll());
+        let probe =
+            |chosen: &Candidate| Probe::victim(chosen.db, Key::unnamed(chosen.hash, chosen.slot), chosen.at);
+        store.prefetch_all(&mut self.chosen.iter().map(probe).collect::<SmallVec<[_; CHOSEN]>>());
         true
     }
 
-    /// Looks at keys of a shard for candidates: at so many samples for each key that is to be chosen. Returns the
-    /// number of samples.
+    /// Adds up to `samples` keys of a shard to the pool. Returns the number of samples.
     fn look_at(
         &mut self,
         shard: &Shard,
@@ -225,19 +248,19 @@ impl Evictor {
     ) -> usize {
         let id = shard.core.id;
         if let (Policy::AllKeysS3Fifo, Some(now)) = (rules.policy, rules.access.turn) {
-            let mut run = SmallVec::<[_; 128]>::new();
-            shard.neighbours(NEIGHBOURS * samples * CHOSEN, random, |sample| {
+            let mut run = SmallVec::<[_; 256]>::new();
+            shard.neighbours(NEIGHBOURS * samples, random, |sample| {
                 run.push((s3fifo::rank(sample.spot.clock.get(), now, None), sample));
             });
             // Only for the best of them is it worth looking up their size.
             let shown = run.len();
-            keep_best(&mut run, samples * CHOSEN);
+            keep_best(&mut run, samples);
             run.iter().for_each(|(_, sample)| sample.prefetch());
             self.pool.extend(run.into_iter().map(|(_, sample)| Candidate::new(id, sample, rules.policy)));
             shown.div_ceil(NEIGHBOURS)
         } else {
             let mut shown = 0;
-            shard.sample_keys(rules.policy.is_volatile(), samples * CHOSEN, random, |sample| {
+            shard.sample_keys(rules.policy.is_volatile(), samples, random, |sample| {
                 self.pool.push(Candidate::new(id, sample, rules.policy));
                 shown += 1;
             });
@@ -247,19 +270,25 @@ impl Evictor {
 
     /// Chooses the best `count` candidates of the pool, and keeps the best [`POOL`] of the others there.
     fn take_best(&mut self, count: usize, rules: &Rules, mut random: impl FnMut() -> u64) {
-        let mut rank = |candidate: &Candidate| {
-            if rules.policy.is_random() { random() } else { candidate.rank(rules) }
+        // The order is one integer for each candidate: the rank, the hash that brings duplicates together, and the index.
+        let order = |(index, candidate): (usize, &Candidate)| {
+            let rank = if rules.policy.is_random() { random() } else { candidate.rank(rules) };
+            u128::from(!rank) << 64 | u128::from(candidate.hash) << 32 | index as u128
         };
-        let mut ranked: SmallVec<[(u64, Candidate); 64]> =
-            self.pool.drain(..).map(|candidate| (rank(&candidate), candidate)).collect();
-        keep_best(&mut ranked, count + POOL);
-        let key = |candidate: &Candidate| (candidate.slot, candidate.db, candidate.hash);
-        ranked.sort_unstable_by_key(|(rank, candidate)| (Reverse(*rank), key(candidate)));
-        ranked.dedup_by_key(|(_, candidate)| key(candidate));
-        let mut best = ranked.into_iter().map(|(_, candidate)| candidate);
-        self.chosen.extend(best.by_ref().take(count));
+        let mut best: SmallVec<[u128; 128]> = self.pool.iter().enumerate().map(order).collect();
+        if best.len() > count + POOL {
+            best.select_nth_unstable(count + POOL);
+            best.truncate(count + POOL);
+        }
+        best.sort_unstable();
+        best.dedup_by_key(|order| *order >> 32);
+        let before = self.pool.len();
+        for (place, order) in best.iter().enumerate() {
+            let candidate = self.pool[*order as u32 as usize];
+            if place < count { self.chosen.push(candidate) } else { self.pool.push(candidate) }
+        }
+        self.pool.drain(..before);
         self.chosen.reverse();
-        self.pool.extend(best);
     }
 }
 
@@ -275,20 +304,6 @@ where
 }
 
 impl Shard {
-    fn prefetch_spot(&self, candidate: &Candidate) {
-        if let Some(database) = self.databases[usize::from(candidate.db)].as_deref() {
-            database.tables[usize::from(candidate.slot - self.first_slot)].prefetch(candidate.hash);
-        }
-    }
-
-    fn prefetch_item(&self, candidate: &Candidate) {
-        if let Some(database) = self.databases[usize::from(candidate.db)].as_deref()
-            && candidate.place(database, self.first_slot).is_some()
-        {
-            database.heap.prefetch(candidate.at);
-        }
-    }
-
     /// Removes the candidate and logs that, unless it was used, changed or removed since. Returns whether it did.
     fn evict(&mut self, candidate: &Candidate, policy: Policy) -> bool {
         let Candidate { db, slot, hash, deadline, .. } = *candidate;
@@ -315,7 +330,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::store::{Db, Encoding, Key, Locked, log};
+    use crate::store::{Db, Encoding, Locked, log};
 
     const NOW: u64 = 1_700_000_000_000;
 
@@ -580,7 +595,10 @@ mod tests {
         let mut bench = Bench::new(Policy::AllKeysLru);
         bench.with("k", 7, |db, key| db.edit(key).put(Encoding::Str, &[b"v"], None));
         let used = bench.store.used();
-        assert_eq!(bench.evict(), Eviction::Gone { shard: ShardId(1), logged: true, bytes: used });
+        assert_eq!(
+            bench.evict(),
+            Eviction::Gone { shard: ShardId(1), logged: true, is_watched: false, bytes: used }
+        );
         assert!(used > 0 && bench.store.used() == 0);
         let id = bench.store.grown.take();
         assert_eq!(id.len(), 1);

@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 use super::{
     allocated,
     item::{self, Item, OBJECT, Parts},
-    prefetch::prefetch,
+    prefetch::{Regions, prefetch},
     value::{Encoding, INLINE_STRING, Object},
 };
 
@@ -39,7 +39,7 @@ const UNIT: usize = 4;
 const SMALLEST: usize = 4 * UNIT;
 
 /// How many bytes of an item are prefetched: as many as a usual key with a small value takes.
-const PREFETCHED: usize = 128;
+const PREFETCHED: usize = 112;
 
 /// Free blocks may take one byte in this many of the segments.
 const WASTE: usize = 8;
@@ -124,8 +124,9 @@ struct Segment {
     free: usize,
 }
 
-/// The heap.
+/// The heap. `segments` comes first, because a read needs nothing else.
 #[derive(Debug)]
+#[repr(C)]
 pub(super) struct Heap {
     segments: Vec<Segment>,
     /// Numbers of segments without memory.
@@ -136,7 +137,7 @@ pub(super) struct Heap {
     free: [At; LISTS],
     /// One bit for each list: whether it has any free blocks.
     filled: u64,
-    /// The list that the last block was taken from.
+    /// The list for the size of the last block that was taken.
     recent: usize,
     /// Bytes of all free blocks.
     free_bytes: usize,
@@ -205,11 +206,35 @@ impl Heap {
         prefetch(&memory[..memory.len().min(PREFETCHED)]);
     }
 
-    /// Prefetches the memory that a new item probably gets: most are as large as the one before.
-    pub(super) fn prefetch_free(&self) {
-        let at = self.free[self.recent];
-        if at != At::NONE {
-            self.prefetch(at);
+    /// Where the next item will probably be put: most are as large as the one before.
+    pub(super) fn next_free(&self) -> At {
+        match (self.filled >> self.recent, self.segments.get(self.current)) {
+            (0, Some(segment)) => At::new(self.current, segment.bytes.len().min(SEGMENT - UNIT)),
+            (0, None) => At::NONE,
+            (lists, _) => self.free[self.recent + lists.trailing_zeros() as usize],
+        }
+    }
+
+    /// Adds the memory that [`Heap::locate_item`] reads. The position may be outdated.
+    #[inline]
+    pub(super) fn locate_segment(&self, at: At, regions: &mut Regions) {
+        if let Some(segment) = self.segments.get(at.segment()) {
+            regions.add(segment);
+        }
+    }
+
+    /// Adds the beginning of the item at a position, which may be outdated.
+    #[inline]
+    pub(super) fn locate_item(&self, at: At, regions: &mut Regions) {
+        let start = match at.alone() {
+            None => self
+                .segments
+                .get(at.segment())
+                .map(|segment| segment.bytes.as_ptr().wrapping_add(at.offset())),
+            Some(number) => self.alone.get(number).map(|item| item.as_ptr()),
+        };
+        if let Some(start) = start {
+            regions.add_bytes(start, PREFETCHED);
         }
     }
 
@@ -471,8 +496,8 @@ impl Heap {
     /// Takes a block of `len` bytes: a free one, or part of it, or a new one at the end of a segment. The block before
     /// it is never free. As many as `soon` bytes may be taken after it.
     fn take(&mut self, len: usize, soon: usize) -> At {
+        self.recent = list_of(len);
         let Some((at, found)) = self.find_free(len) else { return self.extend(len, soon) };
-        self.recent = list_of(found);
         self.take_free(at, found, len);
         at
     }

@@ -84,6 +84,7 @@ pub(super) struct Item<'s> {
 
 impl<'s> Item<'s> {
     /// The item that `bytes` begins with.
+    #[inline]
     pub(super) fn read(bytes: &'s [u8]) -> Self {
         let Head { flags, deadline_at, key, end } = Head::read(bytes);
         let deadline = (flags & DEADLINE != 0).then(|| {
@@ -117,6 +118,7 @@ impl<'s> Item<'s> {
 }
 
 /// The key of the item that `bytes` begins with.
+#[inline]
 pub(super) fn key_of(bytes: &[u8]) -> &[u8] {
     let Head { key, end, .. } = Head::read(bytes);
     &bytes[key..end.value]

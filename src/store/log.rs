@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use ringfort_cluster::{Member, Offset};
 use smallvec::SmallVec;
 
-use super::{allocated, readers::Readers};
+use super::{allocated, prefetch::Regions, readers::Readers};
 
 /// Bytes in front of a record's command.
 pub const RECORD_HEAD: usize = 5;
@@ -27,6 +27,9 @@ const CHUNK: usize = 16 << 10;
 
 /// A chunk takes at most one part in this many of the log. So little stands empty, and not much goes at a time.
 const CHUNKS: usize = 16;
+
+/// Bytes of a record with a usual key and a small value.
+const USUAL_RECORD: usize = 128;
 
 /// The log of one shard.
 #[derive(Debug, Default)]
@@ -185,6 +188,18 @@ impl Log {
     /// Appends the effect that is made of `args`, in database `db`.
     pub fn append<'a>(&mut self, db: u8, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
         let len = RECORD_HEAD + command_len(args.clone());
+        self.append_with(db, len, |out, db| put_record_of(len, out, db, args));
+    }
+
+    /// Appends an effect that is encoded in RESP already.
+    #[inline]
+    pub fn append_encoded(&mut self, db: u8, command: &[u8]) {
+        self.append_with(db, RECORD_HEAD + command.len(), |out, db| put_encoded(out, db, command));
+    }
+
+    /// Appends a record of `len` bytes. If the log keeps records, `put` writes it, with the given byte as its database.
+    #[inline]
+    fn append_with(&mut self, db: u8, len: usize, put: impl FnOnce(&mut Vec<u8>, u8)) {
         if self.group != Group::Goes {
             self.newest = self.end;
         }
@@ -197,9 +212,17 @@ impl Log {
                 }
                 Group::Goes => db | CONTINUES,
             };
-            put_record_of(len, self.room(len), db, args);
+            put(self.room(len), db);
         }
         self.end += len as u64;
+    }
+
+    /// Adds the memory to which the next record will probably be written.
+    #[inline]
+    pub(super) fn locate_end(&self, regions: &mut Regions) {
+        if !self.last.bytes.is_empty() {
+            regions.add_bytes(self.last.bytes.as_ptr_range().end, USUAL_RECORD);
+        }
     }
 
     /// Appends records that another node's log holds, as they are.
@@ -328,9 +351,9 @@ impl Log {
 
 /// Appends the record of an effect that is encoded already, as [`records`] returns it.
 pub fn put_encoded(out: &mut Vec<u8>, db: u8, command: &[u8]) {
-    out.extend((1 + command.len() as u32).to_le_bytes());
-    out.push(db);
-    out.extend(command);
+    let [a, b, c, d] = (1 + command.len() as u32).to_le_bytes();
+    out.extend_from_slice(&[a, b, c, d, db]);
+    out.extend_from_slice(command);
 }
 
 /// Appends the record of the effect that is made of `args`, in database `db`.

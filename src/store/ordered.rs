@@ -8,7 +8,9 @@
 //! where in its page it lies, give or take a cache line. A full page is split in two by the next bit of the hash
 //! (extendible hashing), hence growth moves at most one page of items at a time, whatever the size of the table.
 
-use super::{allocated, prefetch::prefetch};
+use smallvec::{SmallVec, smallvec};
+
+use super::{allocated, prefetch::Regions};
 
 /// Items in a page before it is split.
 pub const PAGE: usize = 128;
@@ -19,6 +21,9 @@ const SPARSEST: usize = 64;
 
 /// Most items are at most this many places away from where their hash suggests.
 const NEAR: usize = 5;
+
+/// A directory has room for this many places inline, which saves a cache miss in tables of up to some 1,400 items.
+const INLINE_PLACES: usize = 16;
 
 /// How often a random place is drawn before the items are counted: in a table that has not shrunk, two draws are enough
 /// as a rule.
@@ -65,7 +70,7 @@ struct Page<T: Item> {
 struct Directory<T: Item> {
     /// How many leading bits of a hash choose the place in `places`.
     depth: u8,
-    places: Vec<u32>,
+    places: SmallVec<[u32; INLINE_PLACES]>,
     pages: Vec<Page<T>>,
 }
 
@@ -78,14 +83,26 @@ impl<T: Item> Default for Page<T> {
 impl<T: Item> Page<T> {
     /// Where an item of this hash probably is, or would be. It reads no item: hashes are uniform, and all of this page
     /// share their first `depth` bits, so the next bits suggest the place.
+    #[inline]
     fn guess(&self, hash: u32) -> usize {
         let share = (u64::from(hash) << self.depth) as u32;
         ((u64::from(share) * self.items.len() as u64) >> 32) as usize
     }
 
-    /// Index of the first item whose hash is at least `hash`, which belongs into this page: a guess, then a short walk.
+    /// The items among which one of this hash probably is, and the index of the first of them.
+    #[inline]
+    fn near(&self, hash: u32) -> Option<(usize, &[T; 2 * NEAR])> {
+        let start = self.guess(hash).saturating_sub(NEAR).min(self.items.len().checked_sub(2 * NEAR)?);
+        Some((start, self.items[start..].first_chunk()?))
+    }
+
+    /// Index of the first item whose hash is at least `hash`, which belongs into this page.
+    #[inline]
     fn lower_bound(&self, hash: u32) -> usize {
-        let mut index = self.guess(hash);
+        // Counting has no branch to mispredict, and usually leaves nothing for the loops to do.
+        let below = |items: &[T]| items.iter().map(|item| usize::from(item.hash() < hash)).sum::<usize>();
+        let Some((start, near)) = self.near(hash) else { return below(&self.items) };
+        let mut index = start + below(near);
         while self.items.get(index).is_some_and(|item| item.hash() < hash) {
             index += 1;
         }
@@ -126,6 +143,7 @@ impl<T: Item> Ordered<T> {
     }
 
     /// Finds the item with this hash that `is` accepts.
+    #[inline]
     pub fn find(&self, hash: u32, is: impl Fn(&T) -> bool) -> Option<Pos> {
         let number = self.page_of(hash);
         let page = self.page(number);
@@ -136,25 +154,45 @@ impl<T: Item> Ordered<T> {
     }
 
     /// The first item with this hash.
+    #[inline]
     pub fn first(&self, hash: u32) -> Option<&T> {
         let page = self.page(self.page_of(hash));
         page.items.get(page.lower_bound(hash)).filter(|item| item.hash() == hash)
     }
 
-    /// Prefetches the items among which one of this hash probably is.
-    pub fn prefetch(&self, hash: u32) {
+    /// Adds the memory that a look-up of this hash reads after `level` others: in a large table the directory and the page,
+    /// and last the items. Returns whether it was the items.
+    #[inline(always)]
+    pub(super) fn locate(&self, hash: u32, level: u8, regions: &mut Regions) -> bool {
+        match (&self.shape, level) {
+            (Shape::Many(many), 0) => regions.add(&**many),
+            (Shape::Many(_), 1) => regions.add(self.page(self.page_of(hash))),
+            _ => {
+                let page = self.page(self.page_of(hash));
+                match page.near(hash) {
+                    Some((_, near)) => regions.add(near),
+                    None => regions.add(&page.items[..]),
+                }
+                return true;
+            }
+        }
+        false
+    }
+
+    /// About the items from this hash to the end of its page.
+    pub(super) fn rest_of_page(&self, hash: u32) -> &[T] {
         let page = self.page(self.page_of(hash));
-        let guess = page.guess(hash);
-        let near = guess.saturating_sub(NEAR)..page.items.len().min(guess + NEAR + 1);
-        prefetch(&page.items[near]);
+        &page.items[page.guess(hash)..page.items.len().min(page.guess(hash) + PAGE)]
     }
 
     /// The item at a position.
+    #[inline]
     pub fn get(&self, pos: Pos) -> &T {
         &self.page(pos.page).items[pos.index as usize]
     }
 
     /// The item at a position, to change. Its hash must stay.
+    #[inline]
     pub fn get_mut(&mut self, pos: Pos) -> &mut T {
         &mut self.page_mut(pos.page).items[pos.index as usize]
     }
@@ -296,6 +334,7 @@ impl<T: Item> Ordered<T> {
         next
     }
 
+    #[inline]
     fn page_of(&self, hash: u32) -> u32 {
         match &self.shape {
             Shape::One(_) => 0,
@@ -303,6 +342,7 @@ impl<T: Item> Ordered<T> {
         }
     }
 
+    #[inline]
     fn page(&self, number: u32) -> &Page<T> {
         match &self.shape {
             Shape::One(one) => one,
@@ -310,6 +350,7 @@ impl<T: Item> Ordered<T> {
         }
     }
 
+    #[inline]
     fn page_mut(&mut self, number: u32) -> &mut Page<T> {
         match &mut self.shape {
             Shape::One(one) => one,
@@ -349,7 +390,7 @@ impl<T: Item> Ordered<T> {
     fn split(&mut self, number: u32) {
         if let Shape::One(one) = &mut self.shape {
             let pages = vec![std::mem::take(one)];
-            self.shape = Shape::Many(Box::new(Directory { depth: 0, places: vec![0], pages }));
+            self.shape = Shape::Many(Box::new(Directory { depth: 0, places: smallvec![0], pages }));
         }
         let Shape::Many(many) = &mut self.shape else {
             return;

@@ -11,7 +11,28 @@ use super::{
     shard::{Core, Role},
     shard_set::ShardSet,
 };
-use crate::env::random::Dice;
+use crate::{
+    env::random::Dice,
+    runtime::striped::{Padded, Sum},
+};
+
+/// A sum of bytes over all shards. Limits have a slack that is far above the error of its estimate.
+pub(super) type ByteSum = Sum<4096>;
+
+/// A sum of keys over all shards.
+type KeySum = Sum<64>;
+
+/// A sum as a size. Its estimate can be negative if one thread has removed what another one has added.
+#[inline]
+pub(super) fn size(sum: i64) -> usize {
+    usize::try_from(sum).unwrap_or(0)
+}
+
+/// The change from `before` to `after`.
+#[inline]
+pub(super) fn change(before: usize, after: usize) -> i64 {
+    after as i64 - before as i64
+}
 
 /// The figures of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,39 +99,35 @@ struct Shared {
 /// The figures of all shards.
 #[derive(Debug)]
 pub(super) struct Outlines {
-    shards: Box<[Shared]>,
-    used: AtomicUsize,
-    copied: AtomicUsize,
-    copied_volatile: AtomicUsize,
-    keys: AtomicUsize,
+    shards: Box<[Padded<Shared>]>,
+    used: ByteSum,
+    copied: ByteSum,
+    copied_volatile: KeySum,
+    keys: KeySum,
 }
 
 impl Outlines {
     pub(super) fn new(shards: u16) -> Self {
-        let empty = |_| Shared {
-            used: 0.into(),
-            keys: 0.into(),
-            volatile: 0.into(),
-            soonest: u64::MAX.into(),
-            is_wasteful: false.into(),
+        let empty = |_| {
+            Padded(Shared {
+                used: 0.into(),
+                keys: 0.into(),
+                volatile: 0.into(),
+                soonest: u64::MAX.into(),
+                is_wasteful: false.into(),
+            })
         };
-        Self {
-            shards: (0..shards).map(empty).collect(),
-            used: 0.into(),
-            copied: 0.into(),
-            copied_volatile: 0.into(),
-            keys: 0.into(),
-        }
+        let (used, copied, copied_volatile, keys) = Default::default();
+        Self { shards: (0..shards).map(empty).collect(), used, copied, copied_volatile, keys }
     }
 
     /// Replaces the figures of a shard, which were `before`, by `after`. Call it under the shard's lock.
     pub(super) fn settle(&self, shard: ShardId, before: ShardFigures, after: ShardFigures) {
-        let add = |sum: &AtomicUsize, before: usize, after: usize| {
+        fn add<const STEP: u64>(sum: &Sum<STEP>, before: usize, after: usize) {
             if before != after {
-                // Wraps around for a shard that has shrunk, and so subtracts.
-                sum.fetch_add(after.wrapping_sub(before), Relaxed);
+                sum.add(change(before, after));
             }
-        };
+        }
         add(&self.used, before.used, after.used);
         add(&self.copied, before.copied, after.copied);
         add(&self.copied_volatile, before.copied_volatile as usize, after.copied_volatile as usize);
@@ -126,26 +143,48 @@ impl Outlines {
     /// Counts a staged copy, which has grown or shrunk from `before` to `after` bytes.
     pub(super) fn settle_staged(&self, before: usize, after: usize) {
         for sum in [&self.used, &self.copied] {
-            sum.fetch_add(after.wrapping_sub(before), Relaxed);
+            sum.add(change(before, after));
         }
     }
 
+    /// Makes the estimates exact for the moment.
+    pub(super) fn publish(&self) {
+        self.used.publish();
+        self.copied.publish();
+        self.keys.publish();
+    }
+
     pub(super) fn used(&self) -> usize {
-        self.used.load(Relaxed)
+        size(self.used.get())
+    }
+
+    #[inline]
+    pub(super) fn estimate_used(&self) -> usize {
+        size(self.used.estimate())
     }
 
     /// Keys of all shards that this node is the primary of.
     pub(super) fn keys(&self) -> usize {
-        self.keys.load(Relaxed)
+        size(self.keys.get())
+    }
+
+    #[inline]
+    pub(super) fn estimate_keys(&self) -> usize {
+        size(self.keys.estimate())
     }
 
     pub(super) fn used_by_copies(&self) -> usize {
-        self.copied.load(Relaxed)
+        size(self.copied.get())
+    }
+
+    #[inline]
+    pub(super) fn estimate_used_by_copies(&self) -> usize {
+        size(self.copied.estimate())
     }
 
     /// Keys with a deadline in shards that this node is not the primary of.
     pub(super) fn volatile_in_copies(&self) -> usize {
-        self.copied_volatile.load(Relaxed)
+        size(self.copied_volatile.get())
     }
 
     /// Bytes that the entries of a shard take.

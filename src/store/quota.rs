@@ -13,7 +13,7 @@ use std::sync::{
 use arc_swap::{ArcSwap, Guard};
 use ringfort_cluster::Member;
 
-use super::{Core, Eviction, Evictor, Offer, Rules, Store, shard_set::ShardSet};
+use super::{Core, Eviction, Evictor, Offer, Rules, Store, outline::ByteSum, shard_set::ShardSet};
 use crate::{env::random::Dice, runtime::lock::lock};
 
 /// What a primary does with a write when its quota is used up.
@@ -67,7 +67,7 @@ pub struct Usage {
 pub struct Quota {
     replica: Member,
     shards: ShardSet,
-    growth: AtomicI64,
+    growth: ByteSum,
     evicted: AtomicU64,
     // The latest budget. Its fields are read one by one: a mix of two budgets misjudges a single write at most.
     base: AtomicI64,
@@ -97,7 +97,7 @@ impl Quota {
 
     /// See [`Usage::growth`].
     pub fn growth(&self) -> i64 {
-        self.growth.load(Relaxed)
+        self.growth.get()
     }
 
     /// See [`Usage::evicted`].
@@ -161,7 +161,7 @@ impl Quotas {
         let quota = Arc::new(Quota {
             replica,
             shards: ShardSet::new(shards),
-            growth: 0.into(),
+            growth: ByteSum::default(),
             evicted: 0.into(),
             base: 0.into(),
             quota: i64::MAX.into(),
@@ -193,8 +193,8 @@ impl Quotas {
     /// Counts bytes by which the shards of a quota have grown on the replica's node.
     #[inline]
     pub fn charge(&self, quota: &Quota, bytes: i64) {
-        let growth = quota.growth.fetch_add(bytes, Relaxed).wrapping_add(bytes);
-        if growth > quota.quota.load(Relaxed) && !self.may_restrict_writes() {
+        quota.growth.add(bytes);
+        if quota.growth.estimate() > quota.quota.load(Relaxed) && !self.may_restrict_writes() {
             self.any_restricts.store(true, Relaxed);
         }
     }

@@ -18,7 +18,7 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 
-use crate::runtime::lock::lock;
+use crate::runtime::{lock::lock, striped::Sum};
 
 /// The ticks of a turn, in which as many keys are added as there are.
 const TURN: u64 = 4096;
@@ -75,8 +75,8 @@ pub(super) fn rank(clock: u32, now: u32, bytes: Option<usize>) -> u64 {
 /// What the shards of a node share for these policies.
 #[derive(Debug)]
 pub struct Admission {
-    /// In ticks, with a fraction of [`FRACTION`] bits.
-    time: AtomicU64,
+    /// In ticks, with a fraction of [`FRACTION`] bits. Only the published part counts, so no thread is ahead of another.
+    time: Sum<{ 1 << FRACTION }>,
     ghost: ArcSwap<Vec<AtomicU64>>,
     /// Pairs of a time in ticks and the wall-clock time in Unix milliseconds, the oldest first.
     moments: Mutex<Vec<(u32, u64)>>,
@@ -85,12 +85,9 @@ pub struct Admission {
 
 impl Default for Admission {
     fn default() -> Self {
-        Self {
-            time: AtomicU64::new(1 << FRACTION),
-            ghost: ArcSwap::default(),
-            moments: Mutex::default(),
-            is_short: AtomicBool::new(false),
-        }
+        let time = Sum::default();
+        time.add(1 << FRACTION);
+        Self { time, ghost: ArcSwap::default(), moments: Mutex::default(), is_short: AtomicBool::new(false) }
     }
 }
 
@@ -108,14 +105,14 @@ impl Admission {
 
     /// The time, in ticks.
     pub fn now(&self) -> u32 {
-        (self.time.load(Relaxed) >> FRACTION) as u32 & (u32::MAX >> COUNT_BITS)
+        (self.time.published() >> FRACTION) as u32 & (u32::MAX >> COUNT_BITS)
     }
 
     /// Advances the time, since `added` keys were added and there are `keys` now.
     pub(super) fn advance(&self, added: u32, keys: usize) {
         // A shard that this node takes over adds all its keys at once. That counts as one turn at most.
         let added = u64::from(added).min(keys as u64);
-        self.time.fetch_add(added * (TURN << FRACTION) / (keys as u64 + 16), Relaxed);
+        self.time.add((added * (TURN << FRACTION) / (keys as u64 + 16)).cast_signed());
     }
 
     /// The ghost, which begins anew if its size does not suit so many keys.

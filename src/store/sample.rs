@@ -11,6 +11,7 @@ use super::{
     entry::{Entry, Spot},
     heap::Heap,
     ordered::{Item, Ordered},
+    prefetch::prefetch,
     shard::Shard,
 };
 
@@ -180,6 +181,7 @@ impl Shard {
         let Some(middle) = first.spots.sample(&mut *random).map(|pos| first.spots.get(pos).hash()) else {
             return;
         };
+        prefetch(first.spots.rest_of_page(middle));
         // The first table is visited from a random key on. The keys before that one come last.
         let others = tables.round(start).skip(1).flat_map(|table| table.from(0));
         let before = first.from(0).take_while(|sample| sample.spot.hash() < middle);

@@ -5,6 +5,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    mem::offset_of,
     ops::Range,
     sync::Arc,
 };
@@ -60,13 +61,32 @@ pub enum Role {
     Lent,
 }
 
-/// What a shard has besides its data.
+/// What a shard has besides its data. The fields that a read needs come first: see [`Shard::READ_BYTES`].
 #[derive(Debug)]
+#[repr(C)]
 pub struct Core {
     /// Which shard this is.
     pub id: ShardId,
     /// The role of this node for it.
     pub role: Role,
+    /// Changes since the start.
+    pub changes: u64,
+    /// Transactions over several shards; `None` if there are none.
+    pub transactions: Option<Box<Transactions>>,
+    /// The rules by which its keys get their slots; `None` if there never was one.
+    pub(super) slot_rules: Option<Box<ShardRules>>,
+    /// Requests that wait for its keys, and marks of WATCH; `None` if there are none.
+    pub(super) waiting: Option<Box<Waiting>>,
+    /// The estimate of what more memory would bring, shared by the node's shards.
+    pub(super) outlook: Arc<MemoryEstimate>,
+    /// Whether anybody wants to know which keys change or are not found, shared by the node's shards.
+    pub feed: Arc<Feed>,
+    /// Keys that have changed or were not found since this was last emptied.
+    pub touched: RefCell<Vec<Touched>>,
+    /// The keys whose writes replicas have not acknowledged, in `sync` mode.
+    pub(super) unreplicated: Unreplicated,
+    /// The log of its writes.
+    pub log: Log,
     /// The epoch of the data: [`Log::end`] is a position in the log of this epoch.
     pub epoch: Epoch,
     /// The copy follows no epoch below this one: a copy promises that to a leader that looks for a new primary.
@@ -82,12 +102,8 @@ pub struct Core {
     pub sealed_at: Version,
     /// The version of the topology that made this node its primary.
     pub leads_since: Version,
-    /// The log of its writes.
-    pub log: Log,
     /// How far replicas have acknowledged the log.
     pub acks: Arc<Acks>,
-    /// The keys whose writes replicas have not acknowledged, in `sync` mode.
-    pub(super) unreplicated: Unreplicated,
     /// The quotas of the replicas that this node feeds with it.
     pub(super) quotas: Vec<Arc<Quota>>,
     /// The unsent part of its log, for each replica with backpressure.
@@ -106,24 +122,10 @@ pub struct Core {
     pub(super) keys: u32,
     /// What the node's shards share for the `s3fifo` policies.
     pub(super) admission: Arc<Admission>,
-    /// The estimate of what more memory would bring, shared by the node's shards.
-    pub(super) outlook: Arc<MemoryEstimate>,
-    /// Whether anybody wants to know which keys change or are not found, shared by the node's shards.
-    pub feed: Arc<Feed>,
-    /// Keys that have changed or were not found since this was last emptied.
-    pub touched: RefCell<Vec<Touched>>,
-    /// Requests that wait for its keys, and marks of WATCH; `None` if there are none.
-    pub(super) waiting: Option<Box<Waiting>>,
     /// The number of the last mark that WATCH has left.
     pub(super) last_mark: u64,
-    /// Transactions over several shards; `None` if there are none.
-    pub transactions: Option<Box<Transactions>>,
-    /// The rules by which its keys get their slots; `None` if there never was one.
-    pub(super) slot_rules: Option<Box<ShardRules>>,
     /// Whether all keys are in slot 0, whatever their names: see [`Shard::with_one_table`].
     pub(super) has_one_table: bool,
-    /// Changes since the start.
-    pub changes: u64,
     /// Keys with a deadline, by database.
     pub deadlines: [u32; DATABASES as usize],
     /// Where its keys with a deadline are, while these are rare and eviction looks for them.
@@ -153,9 +155,8 @@ pub struct Place {
 
 /// A shard.
 #[derive(Debug)]
+#[repr(C)]
 pub struct Shard {
-    /// What it has besides its data.
-    pub core: Core,
     pub(super) first_slot: u16,
     slots: u16,
     /// The seed of the hashes by which its keys are ordered.
@@ -165,6 +166,8 @@ pub struct Shard {
     /// `None` for a database that was never used. The first one always exists, so that its tables do not count as
     /// memory of the first keys of a node.
     pub(super) databases: [Option<Box<Database>>; DATABASES as usize],
+    /// What it has besides its data.
+    pub core: Core,
 }
 
 impl Core {
@@ -191,6 +194,9 @@ impl Core {
 }
 
 impl Shard {
+    /// A read needs only this many bytes from the start of a shard.
+    pub(super) const READ_BYTES: usize = offset_of!(Self, core) + offset_of!(Core, epoch);
+
     /// An empty shard of which this node has no copy, for keys whose hashes have the seed 0.
     pub fn new(id: ShardId, slots: u16) -> Self {
         Self::with_seed(id, slots, 0)
@@ -256,6 +262,7 @@ impl Shard {
         self.first_slot..self.first_slot + self.slots
     }
 
+    #[inline]
     pub(super) fn database(&self, db: u8) -> Option<&Database> {
         self.databases[usize::from(db)].as_deref()
     }

@@ -6,26 +6,27 @@ use std::sync::{
 };
 
 use super::cross_shard::Sampler;
-use crate::runtime::lock::lock;
+use crate::runtime::{lock::lock, striped::Striped};
 
 /// A number that only grows, until it is reset.
 #[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
+pub struct Counter(Striped<AtomicU64>);
 
 impl Counter {
     /// Counts `n` more.
+    #[inline]
     pub fn add(&self, n: u64) {
-        self.0.fetch_add(n, Ordering::Relaxed);
+        self.0.own().fetch_add(n, Ordering::Relaxed);
     }
 
     /// The count.
     pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.iter().map(|stripe| stripe.load(Ordering::Relaxed)).sum()
     }
 
     /// Begins again at zero.
     pub fn reset(&self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.0.iter().for_each(|stripe| stripe.store(0, Ordering::Relaxed));
     }
 }
 

@@ -4,7 +4,8 @@ use ringfort_protocol::Args;
 
 use crate::{
     commands::{Command, Cx, Done, Flags, Handler, dispatch},
-    env::random::Dice,
+    config::Settings,
+    env::{Now, random::Dice},
     node::Node,
     router::Router,
     store::Access,
@@ -35,17 +36,24 @@ impl RunContext {
 
 impl Router {
     /// How a command records its accesses to keys, for eviction. A `silent` command records none.
+    #[inline]
     pub(in crate::router) fn access(&mut self, silent: bool) -> Access {
-        let lfu = self.settings.policy.is_lfu();
-        Access {
-            now: self.now.wall,
-            lfu,
-            log_factor: self.settings.lfu_log_factor,
-            decay_minutes: self.settings.lfu_decay_time,
-            turn: self.settings.policy.is_s3fifo().then(|| self.node.store.admission.now()),
-            dice: if lfu { self.rng.roll() as u32 } else { 0 },
-            silent,
-        }
+        access(&self.node, &self.settings, self.now, &mut self.rng, silent)
+    }
+}
+
+/// [`Router::access`] for a caller that has borrowed the router's fields.
+#[inline]
+pub(super) fn access(node: &Node, settings: &Settings, now: Now, rng: &mut Dice, silent: bool) -> Access {
+    let lfu = settings.policy.is_lfu();
+    Access {
+        now: now.wall,
+        lfu,
+        log_factor: settings.lfu_log_factor,
+        decay_minutes: settings.lfu_decay_time,
+        turn: settings.policy.is_s3fifo().then(|| node.store.admission.now()),
+        dice: if lfu { rng.roll() as u32 } else { 0 },
+        silent,
     }
 }
 

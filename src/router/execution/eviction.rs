@@ -163,14 +163,13 @@ impl Router {
         if self.settings.policy == Policy::NoEviction {
             return 0;
         }
-        let node = self.node.clone();
-        let (pressure, rules) =
-            (&node.memory.pressure, memory::rules(&node.store, &self.settings, self.now.wall));
+        let rules = memory::rules(&self.node.store, &self.settings, self.now.wall);
         let attempts = self.execution.evicting.attempts(trigger);
         let (mut evicted, mut misses) = (0, 0);
         for attempt in 0..EVICTIONS_LIMIT {
             let gauge = self.gauge();
-            let evicting = &mut self.execution.evicting;
+            let (node, evicting) = (&self.node, &mut self.execution.evicting);
+            let pressure = &node.memory.pressure;
             let offer = || node.store.offer(None, &rules, &mut self.rng);
             let has_share = pressure.unassigned(&gauge) > 0
                 && evicting.renew_share(|| pressure.assign(&gauge, self.now.boot, offer));
@@ -187,11 +186,11 @@ impl Router {
             match evicting.evict_one(&node.store, &rules, &mut self.rng) {
                 Eviction::Missed => misses += 1,
                 Eviction::Nothing => break,
-                Eviction::Gone { shard, logged, bytes } => {
+                Eviction::Gone { shard, logged, is_watched, bytes } => {
                     (evicted, misses) = (evicted + 1, 0);
-                    self.after_eviction(shard, logged);
+                    self.after_eviction(shard, logged, is_watched);
                     if self.execution.evicting.poll_measurement(bytes, &gauge) {
-                        node.measure_memory();
+                        self.node.measure_memory();
                     }
                 }
             }
@@ -212,9 +211,9 @@ impl Router {
                 match quota.evict(&node.store, &rules, &mut router.rng) {
                     Eviction::Missed => misses += 1,
                     Eviction::Nothing => return,
-                    Eviction::Gone { shard, logged, .. } => {
+                    Eviction::Gone { shard, logged, is_watched, .. } => {
                         misses = 0;
-                        router.after_eviction(shard, logged);
+                        router.after_eviction(shard, logged, is_watched);
                     }
                 }
             }
@@ -222,9 +221,12 @@ impl Router {
     }
 
     /// Counts an evicted key, and notifies subscribers, tracking clients and blocked clients.
-    fn after_eviction(&mut self, shard: ShardId, logged: bool) {
+    fn after_eviction(&mut self, shard: ShardId, logged: bool, is_watched: bool) {
         self.node.stats.evicted.add(1);
         self.outbox.note_logged(logged);
+        if !is_watched {
+            return;
+        }
         // If a command has locked the shard meanwhile, that command serves the waiting clients.
         let mut changes = Changes::new();
         let changed = self.node.store.try_lock(shard).map(|mut shard| {

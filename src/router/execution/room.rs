@@ -55,7 +55,7 @@ impl Router {
     pub(in crate::router) fn is_under_pressure(&self) -> bool {
         let (memory, store) = (&self.node.memory, &self.node.store);
         let limit = memory.limit(&self.settings);
-        (limit > 0 && memory.used(store) > limit) || store.quotas.may_restrict_writes()
+        (limit > 0 && memory.estimate_used(store) > limit) || store.quotas.may_restrict_writes()
     }
 
     /// Whether this node serves these shards, and writes to them wait for memory.
@@ -69,9 +69,9 @@ impl Router {
     /// The slow path of [`Router::room_for`]. `None` stands for a write to any shard.
     #[cold]
     fn room_under_pressure(&mut self, keys: Option<&[Key<'_>]>) -> Room {
-        let node = self.node.clone();
         let mut room = self.room_here();
-        if node.store.quotas.may_restrict_writes() {
+        if self.node.store.quotas.may_restrict_writes() {
+            let node = Arc::clone(&self.node);
             for quota in node.store.quotas.all().iter() {
                 let counts = |key: &Key<'_>| quota.shards().contains(node.store.shard_of(key.slot));
                 if room != Room::Full && keys.is_none_or(|keys| keys.iter().any(counts)) {
@@ -88,6 +88,10 @@ impl Router {
         let mut gauge = self.gauge();
         if gauge.excess() > 0 {
             let has_evicted = self.evict_for_write();
+            // There was room for the write before the step already.
+            if has_evicted && !gauge.is_above_ceiling() {
+                return Room::Free;
+            }
             gauge = self.gauge();
             let (memory, policy) = (&self.node.memory, self.settings.policy);
             if !has_evicted && memory.pressure.is_full(&self.node.store, policy, &gauge, self.now.boot) {

@@ -6,15 +6,12 @@ use ringfort_protocol::Args;
 
 use super::{
     Executed, Room, Seen,
-    context::run_bounded,
+    context::{access, run_bounded},
     shards::{Before, serves, settle},
 };
 use crate::{
     clients::Pause,
-    commands::{
-        Command, CommandError, Cx, Flags, Handler, Reply, dispatch,
-        events::{Changes, take_changes},
-    },
+    commands::{Command, CommandError, Cx, Flags, Handler, Reply, dispatch, events::take_changes},
     env::Now,
     node::Node,
     router::{ConnKey, LogPositions, Request, Router, gate::Quorum},
@@ -49,6 +46,7 @@ impl Router {
     ///
     /// Returns `None`, and runs nothing, if the command needs [`Router::execute`]: it is of another kind, takes long or has
     /// to wait, its shard is not served here right now, or an earlier request of the connection for that shard is pending.
+    #[inline]
     pub fn execute_short(
         &mut self,
         conn: ConnKey,
@@ -104,7 +102,7 @@ impl Router {
     }
 
     /// Runs a command on its key. Returns `None` if `serves`, a key lock or fencing forbids that under the shard's lock.
-    #[inline]
+    #[inline(always)]
     fn run_single(
         &mut self,
         single: &Single<'_>,
@@ -112,8 +110,7 @@ impl Router {
         out: &mut Reply,
     ) -> Option<LogPositions> {
         let Single { command, handler, args, key, db, silent } = *single;
-        let (random, access) = (self.rng.roll(), self.access(silent));
-        let Self { node, settings, now, outbox, meter, waiters, fence, .. } = self;
+        let Self { node, settings, now, outbox, meter, waiters, fence, rng, .. } = self;
         let mut guard = node.store.lock_keys(node.store.shard_of(key.slot));
         if !serves(node, *now, &guard) || guard.core.refuses(key) || fence.stops(node, command) {
             return None;
@@ -122,12 +119,14 @@ impl Router {
         guard.core.log.begin_group();
         let slots = node.store.slots_per_shard();
         let mut locked = [&mut *guard];
-        let mut db = Db::new(Locked::new(&mut locked, slots), db, now.wall, access);
-        if node.store.acks.is_sync() {
-            db.remove_expired(&[key]);
-            db.observe(Some(&[key]));
-        }
+        let random = rng.roll();
+        let db =
+            Db::new(Locked::new(&mut locked, slots), db, now.wall, access(node, settings, *now, rng, silent));
         let mut cx = Cx { db, keys: &[key], out, random, limits: &settings.limits, waited: false };
+        if node.store.acks.is_sync() {
+            cx.db.remove_expired(&[key]);
+            cx.db.observe(Some(&[key]));
+        }
         if command.flags.has(Flags::FAST) || command.flags.has(Flags::WRITE) {
             dispatch::run(handler, &mut cx, args);
         } else {
@@ -135,14 +134,14 @@ impl Router {
         }
         meter.lookups.add(cx.db.lookups());
         guard.core.log.end_group();
-        let (mut written, mut changes) = (LogPositions::new(), Changes::new());
+        let mut written = LogPositions::new();
         if before.needs_settling(&mut guard) {
             outbox.note_logged(settle(node, &mut guard, before.log_end(), &mut written, waiters));
-            changes = take_changes(&mut guard);
-        }
-        drop(guard);
-        if !changes.is_empty() {
-            self.publish_changes(Some((command, args)), &changes);
+            if !guard.core.touched.get_mut().is_empty() {
+                let changes = take_changes(&mut guard);
+                drop(guard);
+                self.publish_changes(Some((command, args)), &changes);
+            }
         }
         Some(written)
     }
