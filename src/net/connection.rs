@@ -16,6 +16,7 @@ use super::{
     EventLoop, READ_BUFFER,
     budget::Charged,
     held::Hold,
+    intake::INPUT_LIMIT,
     send_queue::SendQueue,
     socket::{Reads, Socket, Writes},
 };
@@ -24,7 +25,7 @@ use crate::{
     commands::{CommandError, connection::let_in_by_certificate},
     config::Settings,
     node::Node,
-    router::{Completion, ConnKey, Router},
+    router::{Batch, ConnKey, Router},
     session::{Session, Spare},
     store::allocated,
 };
@@ -71,6 +72,8 @@ pub(super) struct Connection {
     ended: Cell<bool>,
     /// `input` may hold whole commands that cannot run yet.
     holds_commands: Cell<bool>,
+    /// Its latest input waits in the loop's [intake](super::intake).
+    is_queued: Cell<bool>,
 }
 
 // With the two counters of its `Rc`, it fits into a size class of the allocator; the next one has 896 bytes.
@@ -116,16 +119,20 @@ impl Connection {
             broken: Cell::new(false),
             ended: Cell::new(false),
             holds_commands: Cell::new(false),
+            is_queued: Cell::new(false),
         };
         Ok((Rc::new(this), reads))
     }
 
-    pub(super) fn complete(&self, completion: Completion, ran: bool, router: &mut Router, spare: &mut Spare) {
+    /// Lets `deliver` pass a reply to the session, and wakes the task if commands have waited for it. `ran` says whether the
+    /// reply relies on this node's lease.
+    #[inline]
+    pub(super) fn complete(&self, ran: bool, spare: &mut Spare, deliver: impl FnOnce(&mut Session)) {
         self.ran_here.set(self.ran_here.get() | ran);
         let mut session = self.session.borrow_mut();
         session.output.reuse(spare);
         let went_on = session.may_go_on();
-        session.complete(completion, router);
+        deliver(&mut session);
         let kept = !self.input.borrow().is_empty();
         if ((kept || !went_on) && session.may_go_on()) || session.may_release() {
             self.shared.signal.raise();
@@ -310,7 +317,7 @@ impl Connection {
             read += len;
         }
         drop(input);
-        self.run(of, read, &[]);
+        self.run(of, read, &[], None);
     }
 
     fn is_over(&self) -> bool {
@@ -335,18 +342,26 @@ impl Connection {
     }
 
     /// Runs the commands in `input`, whose last `read` bytes have just come, and in `fresh`. Returns whether other
-    /// connections are to have their turn before the next command.
-    fn run(self: &Rc<Self>, of: &Rc<EventLoop>, read: usize, fresh: &[u8]) -> bool {
+    /// connections are to have their turn before the next command. `parsed` has the first commands of `fresh`.
+    fn run(
+        self: &Rc<Self>,
+        of: &Rc<EventLoop>,
+        read: usize,
+        fresh: &[u8],
+        parsed: Option<&mut Batch>,
+    ) -> bool {
         let mut input = self.input.borrow_mut();
         let mut session = self.session.borrow_mut();
         session.output.reuse(&mut of.spare.borrow_mut());
-        of.readers.set(of.readers.get() + 1);
         let rests = of.with_router(|router| {
             let came = read + fresh.len();
             router.continue_turn();
             router.count_received(came as u64);
             self.shared.active.store(router.now().boot, Ordering::Relaxed);
             if input.is_empty() {
+                if let Some(batch) = parsed {
+                    router.preload_batch(batch);
+                }
                 let used = session.receive(fresh, router);
                 if fresh.len() == READ_BUFFER && session.wanted() >= READ_BUFFER {
                     // The rest is read next.
@@ -397,6 +412,22 @@ impl Connection {
         rests
     }
 
+    /// Whether its latest input waits in the loop's intake.
+    pub(super) fn is_queued(&self) -> bool {
+        self.is_queued.get()
+    }
+
+    /// Runs the input that has waited in the loop's intake. `batch` has its first commands.
+    pub(super) fn run_queued(self: &Rc<Self>, of: &Rc<EventLoop>, input: &[u8], batch: &mut Batch) {
+        assert!(
+            self.is_queued.replace(false) && self.input.borrow().is_empty(),
+            "queued input runs before any other"
+        );
+        if !self.shared.is_killed() {
+            self.run(of, 0, input, Some(batch));
+        }
+    }
+
     /// Starts the requests that have waited for earlier replies. Returns `false` if no reply has arrived for them.
     fn release(&self, of: &Rc<EventLoop>) -> bool {
         let is_due = self.session.borrow().may_release();
@@ -409,25 +440,21 @@ impl Connection {
         is_due
     }
 
-    /// Waits for the next event. Signals and unsent output come before new input, of which so many bytes are wanted.
-    fn poll_event(
-        &self,
-        cx: &mut Context<'_>,
-        reads: &mut Reads,
-        of: &EventLoop,
-        wants: Option<usize>,
-        owes: bool,
-    ) -> Poll<Event> {
+    /// Waits for the next event. Signals and unsent output come before new input.
+    fn poll_event(&self, cx: &mut Context<'_>, reads: &mut Reads, of: &EventLoop) -> Poll<Event> {
         if self.shared.signal.take() {
             return Poll::Ready(Event::Signal);
         }
-        if owes && let Poll::Ready(ready) = self.writes.poll_write_ready(cx) {
+        if !self.unsent.borrow().is_empty()
+            && let Poll::Ready(ready) = self.writes.poll_write_ready(cx)
+        {
             return Poll::Ready(Event::Writable(ready));
         }
-        if let Some(most) = wants
+        if self.wants_input()
+            && let most = self.read_at_once(reads)
             && let Poll::Ready(read) = poll_read(cx, reads, of, most)
         {
-            return Poll::Ready(Event::Read(read));
+            return Poll::Ready(Event::Read(read, most));
         }
         self.shared.signal.poll(cx).map(|()| Event::Signal)
     }
@@ -478,8 +505,9 @@ fn refuse(of: &EventLoop, socket: Socket, text: &str) -> io::Error {
 
 /// What a connection's task wakes for.
 enum Event {
-    /// This many bytes were read into the loop's buffer, 0 if the client sends nothing more; or the socket has failed.
-    Read(io::Result<usize>),
+    /// This many bytes were read into the loop's buffer, 0 if the client sends nothing more; or the socket has failed. The
+    /// second number is how many bytes were asked for.
+    Read(io::Result<usize>, usize),
     /// The socket takes more of what is owed, or has failed.
     Writable(io::Result<()>),
     /// Something has changed: it may go on, or was killed, or its wait was ended.
@@ -496,16 +524,23 @@ pub(super) fn serve(
     async move {
         let this = &connection;
         loop {
-            let most = this.read_at_once(&reads);
-            let wants = this.wants_input().then_some(most);
-            let owes = !this.unsent.borrow().is_empty();
-            match poll_fn(|cx| this.poll_event(cx, &mut reads, &of, wants, owes)).await {
-                Event::Read(Ok(1..)) if this.session.borrow().client.closing => {
+            let event = poll_fn(|cx| this.poll_event(cx, &mut reads, &of)).await;
+            if this.is_queued() {
+                of.run_intake();
+            }
+            match event {
+                Event::Read(Ok(1..), _) if this.session.borrow().client.closing => {
                     tokio::task::yield_now().await
                 }
-                Event::Read(Ok(len)) if len > 0 => {
+                Event::Read(Ok(len @ 1..=INPUT_LIMIT), most)
+                    if this.input.borrow().is_empty() && !reads.may_have_more(len, most) =>
+                {
+                    this.is_queued.set(true);
+                    of.queue_input(this, &of.buffer.borrow()[..len]);
+                }
+                Event::Read(Ok(len @ 1..), most) => {
                     // The buffer is the loop's: no other task runs between the read and this.
-                    let rests = this.run(&of, 0, &of.buffer.borrow()[..len]);
+                    let rests = this.run(&of, 0, &of.buffer.borrow()[..len], None);
                     let may_have_more = reads.may_have_more(len, most);
                     if may_have_more {
                         this.read_on(&of, &reads);
@@ -521,7 +556,7 @@ pub(super) fn serve(
                 }
                 Event::Signal => {
                     this.release(&of);
-                    if this.may_run_kept() && this.run(&of, 0, &[]) {
+                    if this.may_run_kept() && this.run(&of, 0, &[], None) {
                         tokio::task::yield_now().await;
                     }
                     if let Some(how) = this.shared.ended() {
@@ -534,10 +569,11 @@ pub(super) fn serve(
                         of.owe_client(this);
                     }
                 }
-                Event::Read(Ok(_)) => this.ended.set(true),
-                Event::Read(Err(_)) | Event::Writable(Err(_)) => break,
+                Event::Read(Ok(_), _) => this.ended.set(true),
+                Event::Read(Err(_), _) | Event::Writable(Err(_)) => break,
             }
-            if this.is_over() {
+            // Whatever ends the connection while its input is queued raises the signal.
+            if !this.is_queued() && this.is_over() {
                 break;
             }
         }
@@ -554,6 +590,7 @@ pub(super) fn serve(
         }
         of.release(this);
         of.clients.borrow_mut().remove(&this.key);
+        of.publish_client_count();
         of.node.clients.leave(this.shared.id);
         of.node.pubsub.disconnect(this.shared.id);
         of.with_router(|router| router.handle_client_closed(this.key));

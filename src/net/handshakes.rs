@@ -2,25 +2,26 @@
 //!
 //! A handshake takes as long as a hundred short commands, and waits for the client. So it has threads of its own, which
 //! run when no event loop wants the processor. They accept the connections of the ports for TLS, and hand them to the
-//! event loops in turn when the handshake is done.
+//! event loops when the handshake is done.
 
 use std::{io, sync::Arc, time::Duration};
 
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 
-use super::Phase;
+use super::{
+    Phase,
+    balance::{Balancer, Handover},
+    socket::DetachedSocket,
+};
 use crate::{
     clients::PortKind,
-    env::net::{StdListener, StdStream, TcpListener, TcpStream},
+    env::net::{StdListener, TcpListener, TcpStream},
     runtime::tasks,
-    tls::{Channel, Identity, Stream},
+    tls::{Identity, Stream},
 };
 
 /// Handshakes of a thread at the same time. Other clients wait to be accepted.
 const HANDSHAKES_LIMIT: usize = 1_024;
-
-/// Greeted clients that wait until their event loop takes them.
-const GREETED_LIMIT: usize = 1_024;
 
 /// Time that a client has for its part.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -31,13 +32,6 @@ const NICENESS: i32 = 5;
 /// Event loops for which one of these threads is enough.
 const LOOPS_OF_A_THREAD: usize = 4;
 
-/// A client whose handshake is done.
-pub struct Greeted {
-    pub(super) door: PortKind,
-    pub(super) socket: StdStream,
-    pub(super) channel: Channel,
-}
-
 /// What each of the threads is given.
 #[derive(Clone)]
 pub struct Start {
@@ -45,6 +39,8 @@ pub struct Start {
     pub identity: Arc<Identity>,
     /// How far the node is on its way to its end.
     pub phase: watch::Receiver<Phase>,
+    /// Takes the clients whose handshake is done.
+    pub balancer: Balancer,
 }
 
 /// How many threads there are beside so many event loops.
@@ -52,26 +48,16 @@ pub fn threads(loops: usize) -> usize {
     loops.div_ceil(LOOPS_OF_A_THREAD)
 }
 
-/// Makes the way to each of so many event loops.
-pub fn ways(loops: usize) -> (Vec<mpsc::Sender<Greeted>>, Vec<mpsc::Receiver<Greeted>>) {
-    (0..loops).map(|_| mpsc::channel(GREETED_LIMIT)).unzip()
-}
-
 /// Greets the clients of these listeners, until the node ends.
-pub fn run(
-    start: Start,
-    listeners: Vec<(PortKind, StdListener)>,
-    loops: Vec<mpsc::Sender<Greeted>>,
-) -> io::Result<()> {
+pub fn run(start: Start, listeners: Vec<(PortKind, StdListener)>) -> io::Result<()> {
     crate::env::os::lower_thread_priority(NICENESS);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default())?;
     runtime.block_on(async {
         let places = Arc::new(Semaphore::new(HANDSHAKES_LIMIT));
-        for (turn, (door, listener)) in listeners.into_iter().enumerate() {
+        for (door, listener) in listeners {
             let listener = TcpListener::from_std(listener)?;
-            let loops = Loops { ways: loops.clone(), turn };
-            tasks::local("greet", accept(start.clone(), door, listener, Arc::clone(&places), loops));
+            tasks::local("greet", accept(start.clone(), door, listener, Arc::clone(&places)));
         }
         let mut phase = start.phase;
         // The sender is dropped only with the process.
@@ -80,36 +66,16 @@ pub fn run(
     })
 }
 
-/// The event loops, each of which gets a client in turn.
-struct Loops {
-    ways: Vec<mpsc::Sender<Greeted>>,
-    turn: usize,
-}
-
-impl Loops {
-    fn next(&mut self) -> mpsc::Sender<Greeted> {
-        self.turn = (self.turn + 1) % self.ways.len();
-        self.ways[self.turn].clone()
-    }
-}
-
-async fn accept(
-    start: Start,
-    door: PortKind,
-    listener: TcpListener,
-    places: Arc<Semaphore>,
-    mut loops: Loops,
-) {
+async fn accept(start: Start, door: PortKind, listener: TcpListener, places: Arc<Semaphore>) {
     // The semaphore is never closed.
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         match listener.accept().await {
             Ok((socket, peer)) => {
-                let (identity, event_loop) = (Arc::clone(&start.identity), loops.next());
+                let (identity, balancer) = (Arc::clone(&start.identity), start.balancer.clone());
                 tasks::local("handshake", async move {
                     let _place = place;
                     match greet(&identity, socket, door).await {
-                        // If the loop has ended, so does the connection.
-                        Ok(greeted) => _ = event_loop.send(greeted).await,
+                        Ok(handover) => balancer.assign(handover).await,
                         Err(error) => tracing::debug!(client = %peer, %error, "a TLS handshake failed"),
                     }
                 });
@@ -122,10 +88,10 @@ async fn accept(
     }
 }
 
-async fn greet(identity: &Identity, socket: TcpStream, door: PortKind) -> io::Result<Greeted> {
+async fn greet(identity: &Identity, socket: TcpStream, door: PortKind) -> io::Result<Handover> {
     let config = identity.for_clients().ok_or(io::ErrorKind::NotConnected)?;
     socket.set_nodelay(true)?;
     let greeting = tokio::time::timeout(PATIENCE, Stream::accept(socket, config)).await;
     let Stream { socket, channel } = greeting.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    Ok(Greeted { door, socket: socket.into_std()?, channel })
+    Ok(Handover { door, socket: DetachedSocket::Tcp(socket.into_std()?, Some(channel)) })
 }

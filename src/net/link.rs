@@ -13,7 +13,7 @@ use tokio::{sync::Notify, time::Instant};
 use super::{EventLoop, link_watch};
 use crate::{
     bus::{Purpose, Stream},
-    router::{ConnKey, PeerIndex, PeerLink, frame},
+    router::{ConnKey, PeerIndex, PeerLink, Router, frame},
     runtime::outgoing::Outgoing,
     tls::{Connection, Detached},
 };
@@ -159,10 +159,7 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
         }
         let sound = of.with_router(|router| {
             router.begin_turn();
-            frame::take_all(&mut input, |body| {
-                router.handle_peer_reply(peer, frame::reply(body)?);
-                Some(())
-            })
+            take_replies(of, peer, &mut input, router)
         });
         of.account_common(&link.charged, input.capacity());
         if !sound {
@@ -172,6 +169,24 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Handles the complete frames in `input`, and removes them. Returns `false` at a frame that is no reply.
+fn take_replies(of: &EventLoop, peer: PeerIndex, input: &mut Vec<u8>, router: &mut Router) -> bool {
+    let (clients, mut spare) = (of.clients.borrow(), of.spare.borrow_mut());
+    // The replies for one pipeline follow each other.
+    let mut last = (0, None);
+    frame::take_all(input, |body| {
+        let Some(reply) = router.handle_peer_reply(peer, frame::reply(body)?) else { return Some(()) };
+        if last.0 != reply.conn {
+            last = (reply.conn, clients.get(&reply.conn));
+        }
+        if let Some(client) = last.1 {
+            client.complete(false, &mut spare, |session| session.splice(reply, router));
+            of.owe_client(client);
+        }
+        Some(())
+    })
 }
 
 /// Reads what has come, up to the size of a buffer, and returns whether it was filled: then more may be there, and the

@@ -1,17 +1,18 @@
 //! Event loops and sockets: they drive sessions and links, and decide nothing.
 //!
-//! Each core has one loop: a thread with a tokio runtime of its own, its own listeners (`SO_REUSEPORT` spreads the
-//! connections), one [`Router`], and one link to each peer. Nothing of a loop is shared with another one but the
-//! [`Node`]. A turn of the loop reads what has come from all sockets that are ready, runs it, and then sends: what
+//! Each core has one loop: a thread with a tokio runtime of its own, its own listeners and [share](balance) of the
+//! connections, one [`Router`], and one link to each peer. Nothing of a loop is shared with another one but the
+//! [`Node`]. A turn of the loop reads what has come from all sockets that are ready, [runs](intake) it, and then sends: what
 //! connections and links are owed goes out at the end, one send each ([`EventLoop::flush`]), unless it [waits](held).
 
+pub mod balance;
 mod budget;
-mod busy_pause;
 mod configure;
 mod connection;
 pub mod handshakes;
 mod held;
 mod idle;
+mod intake;
 mod link;
 mod link_watch;
 pub mod listen;
@@ -31,6 +32,7 @@ use std::{
     io,
     rc::Rc,
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
@@ -40,11 +42,11 @@ use rustc_hash::FxBuildHasher;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::{
+    balance::{Balancer, Handover},
     budget::Accounts,
-    busy_pause::BusyPause,
     connection::Connection,
-    handshakes::Greeted,
     held::Held,
+    intake::Intake,
     link::PeerConnection,
     listen::Listener,
     socket::{Accepting, Socket},
@@ -60,7 +62,6 @@ use crate::{
         shutdown,
     },
     control,
-    env::net::TcpStream,
     node::Node,
     outlet,
     pubsub::Receipt,
@@ -68,7 +69,7 @@ use crate::{
     router::{ConnKey, LogPositions, Output, ReplyTo, Router, Shared, Wakeups},
     runtime::{tasks, ticks},
     session::{MEASURED_FROM, Spare},
-    tls::{self, Detached},
+    tls::Detached,
 };
 
 /// Bytes that are read from a socket at once. One buffer serves all connections of a loop.
@@ -111,8 +112,10 @@ pub struct Start {
     pub bus: Arc<Bus>,
     /// Tells of new versions of the topology, once the node's shards have their roles.
     pub topology: watch::Receiver<Version>,
-    /// Clients that speak TLS, behind their handshake.
-    pub greeted: mpsc::Receiver<Greeted>,
+    /// Spreads the clients over the loops.
+    pub balancer: Balancer,
+    /// Clients that other threads have accepted for this loop.
+    pub handovers: mpsc::Receiver<Handover>,
     /// Connections by which peers send requests: authenticated by the bus and handed to this loop.
     pub peers: mpsc::UnboundedReceiver<Detached>,
     /// Connections by which primaries send their logs.
@@ -184,28 +187,27 @@ pub(crate) struct EventLoop {
     /// Whether logs are to be shipped at the end of this turn.
     has_logged: Cell<bool>,
     control: mpsc::UnboundedSender<control::Command>,
-    busy_pause: BusyPause,
-    /// Clients that have sent something in this turn.
-    readers: Cell<u32>,
+    intake: RefCell<Intake>,
+    balancer: Balancer,
+    /// Its place among the loops.
+    index: usize,
 }
 
 /// Starts an event loop on a thread of its own. `guard` is dropped when the loop has ended.
 pub fn start(start: Start, guard: impl Send + 'static) -> io::Result<()> {
-    let busy_pause = BusyPause::default();
-    let before_sleep = busy_pause.clone();
     let name = format!("loop-{}", start.index);
     let main = move || async move {
         let _guard = guard;
-        EventLoop::run(start, busy_pause).await
+        EventLoop::run(start).await
     };
-    tasks::event_loop(&name, move || before_sleep.wait(), main)
+    tasks::event_loop(&name, main)
 }
 
 impl EventLoop {
-    async fn run(start: Start, busy_pause: BusyPause) -> io::Result<()> {
-        let Start { node, listeners, greeted, bus, topology, peers, shipper, control, phase, .. } = start;
+    async fn run(start: Start) -> io::Result<()> {
+        let Start { node, listeners, handovers, bus, topology, peers, shipper, control, phase, .. } = start;
         let router = Router::new(node, Arc::clone(&start.shared), start.index, start.seed);
-        let this = Rc::new(Self::new(router, bus, shipper, control, busy_pause));
+        let this = Rc::new(Self::new(router, bus, shipper, control, start.balancer, start.index));
         replication::start(&this.node, start.primaries, start.beside);
         tasks::local("turns", Rc::clone(&this).show_turns(start.beats, start.index));
         this.start_upkeep(start.index, start.loops);
@@ -216,7 +218,7 @@ impl EventLoop {
             let listener = Accepting::new(listener)?;
             tasks::local("accept", Rc::clone(&this).accept(door, listener, phase.clone()));
         }
-        tasks::local("greeted", Rc::clone(&this).accept_greeted(greeted));
+        tasks::local("handovers", Rc::clone(&this).accept_handovers(handovers));
         tasks::local("flush", Rc::clone(&this).flush_forever());
         tasks::local("held", Rc::clone(&this).release_held());
         tasks::local("topology", Rc::clone(&this).follow_topology(topology));
@@ -238,7 +240,8 @@ impl EventLoop {
         bus: Arc<Bus>,
         shipper: Arc<Shipper>,
         control: mpsc::UnboundedSender<control::Command>,
-        busy_pause: BusyPause,
+        balancer: Balancer,
+        index: usize,
     ) -> Self {
         Self {
             node: Arc::clone(router.node()),
@@ -268,8 +271,9 @@ impl EventLoop {
             shipper,
             has_logged: Cell::new(false),
             control,
-            busy_pause,
-            readers: Cell::new(0),
+            intake: RefCell::default(),
+            balancer,
+            index,
         }
     }
 
@@ -349,7 +353,10 @@ impl EventLoop {
                 _ = phase.wait_for(|phase| *phase == Phase::Ending) => return,
             };
             match accepted {
-                Ok(socket) => self.greet(door, socket),
+                Ok(socket) => match self.balancer.rebalance(self.index, door, socket) {
+                    Ok(kept) => kept.into_iter().for_each(|socket| self.greet(door, socket)),
+                    Err(error) => tracing::debug!(%error, "a connection ended before it began"),
+                },
                 Err(error) => {
                     // Out of file descriptors, most likely: wait for some connections to end.
                     tracing::warn!(%error, "a connection could not be accepted");
@@ -359,12 +366,11 @@ impl EventLoop {
         }
     }
 
-    /// Takes over clients whose TLS handshake is done.
-    async fn accept_greeted(self: Rc<Self>, mut greeted: mpsc::Receiver<Greeted>) {
-        while let Some(Greeted { door, socket, channel }) = greeted.recv().await {
-            let registered = socket.peer_addr().and_then(|peer| Ok((TcpStream::from_std(socket)?, peer)));
-            match registered {
-                Ok((socket, peer)) => self.greet(door, Socket::Tls(tls::Stream { socket, channel }, peer)),
+    /// Takes the clients that other threads have accepted.
+    async fn accept_handovers(self: Rc<Self>, mut handovers: mpsc::Receiver<Handover>) {
+        while let Some(Handover { door, socket }) = handovers.recv().await {
+            match socket.attach() {
+                Ok(socket) => self.greet(door, socket),
                 Err(error) => tracing::debug!(%error, "a connection ended before it began"),
             }
         }
@@ -376,10 +382,15 @@ impl EventLoop {
         match Connection::new(self, door, socket, key) {
             Ok((connection, reads)) => {
                 self.clients.borrow_mut().insert(key, Rc::clone(&connection));
+                self.publish_client_count();
                 tasks::local("client", connection::serve(Rc::clone(self), connection, reads));
             }
             Err(error) => tracing::debug!(%error, "a connection ended before it began"),
         }
+    }
+
+    fn publish_client_count(&self) {
+        self.balancer.set_clients(self.index, self.clients.borrow().len());
     }
 
     fn new_key(&self) -> ConnKey {
@@ -429,13 +440,16 @@ impl EventLoop {
         loop {
             self.waits.notified().await;
             while self.router.borrow().has_waiting() {
+                // Subscribe first, because another loop may get an acknowledgement right after the attempt.
                 let acked = self.node.acked.notified();
-                // Whichever comes first, all requests that wait are looked at.
-                let _ = tokio::time::timeout(RETRY, acked).await;
-                self.with_router(|router| {
+                let has_waiting = self.with_router(|router| {
                     router.begin_turn();
                     router.handle_retry();
+                    router.has_waiting()
                 });
+                if has_waiting {
+                    let _ = tokio::time::timeout(RETRY, acked).await;
+                }
             }
         }
     }
@@ -687,12 +701,9 @@ impl EventLoop {
             Output::Reply(completion) => {
                 let Some(connection) = client(completion.conn) else { return };
                 let is_large = completion.reply.len() >= MEASURED_FROM;
-                connection.complete(
-                    completion,
-                    ran,
-                    &mut self.router.borrow_mut(),
-                    &mut self.spare.borrow_mut(),
-                );
+                connection.complete(ran, &mut self.spare.borrow_mut(), |session| {
+                    session.complete(completion, &mut self.router.borrow_mut());
+                });
                 if is_large {
                     self.account(&connection);
                 }
@@ -743,7 +754,12 @@ impl EventLoop {
 
     async fn flush_forever(self: Rc<Self>) {
         loop {
-            poll_fn(|cx| self.arrivals.send.poll(cx)).await;
+            // If the signal is raised already, no waker is registered, so the commands below cannot wake this task again.
+            let send = &self.arrivals.send;
+            poll_fn(|cx| if send.take() { Poll::Ready(()) } else { send.poll(cx) }).await;
+            self.run_intake();
+            send.take();
+            tasks::preemption_point().await;
             self.flush();
         }
     }
@@ -791,6 +807,5 @@ impl EventLoop {
             self.shipper.try_ship();
         }
         self.account_router(&router, spare.bytes());
-        self.busy_pause.end_turn(self.readers.take(), router.awaits_peers());
     }
 }

@@ -21,7 +21,7 @@ use tokio::{
 use super::listen::Listener;
 use crate::{
     clients::Endpoint,
-    env::net::{self, TcpListener, TcpStream},
+    env::net::{self, StdStream, TcpListener, TcpStream},
     tls::{self, Channel},
 };
 
@@ -61,7 +61,41 @@ pub(super) enum Socket {
     Tls(tls::Stream, SocketAddr),
 }
 
+/// A client's socket that belongs to no event loop.
+pub(super) enum DetachedSocket {
+    /// With its TLS channel, if it has one.
+    Tcp(StdStream, Option<Channel>),
+    Unix(std::os::unix::net::UnixStream, Arc<str>),
+}
+
+impl DetachedSocket {
+    /// Registers the socket with the current event loop.
+    pub(super) fn attach(self) -> io::Result<Socket> {
+        Ok(match self {
+            Self::Tcp(socket, channel) => {
+                let (peer, socket) = (socket.peer_addr()?, TcpStream::from_std(socket)?);
+                match channel {
+                    None => Socket::Tcp(socket, peer),
+                    Some(channel) => Socket::Tls(tls::Stream { socket, channel }, peer),
+                }
+            }
+            Self::Unix(socket, file) => Socket::Unix(UnixStream::from_std(socket)?, file),
+        })
+    }
+}
+
 impl Socket {
+    /// Removes the socket from its event loop, so that another one can take it.
+    pub(super) fn detach(self) -> io::Result<DetachedSocket> {
+        Ok(match self {
+            Self::Tcp(socket, _) => DetachedSocket::Tcp(socket.into_std()?, None),
+            Self::Tls(tls::Stream { socket, channel }, _) => {
+                DetachedSocket::Tcp(socket.into_std()?, Some(channel))
+            }
+            Self::Unix(socket, file) => DetachedSocket::Unix(socket.into_std()?, file),
+        })
+    }
+
     /// Where the client comes from, and where it came to.
     pub(super) fn ends(&self) -> io::Result<(Endpoint, Endpoint)> {
         Ok(match self {

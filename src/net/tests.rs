@@ -53,7 +53,7 @@ fn with_silent_loop(test: impl AsyncFnOnce(Rc<EventLoop>, Arc<Reads>)) {
         let router = Router::new(Arc::new(node), Arc::new(Shared::new(1)), 0, 7);
         let (control, _commands) = mpsc::unbounded_channel();
         let shipper = Arc::new(Shipper::new(Arc::clone(router.node())));
-        let this = Rc::new(EventLoop::new(router, bus, shipper, control, Default::default()));
+        let this = Rc::new(EventLoop::new(router, bus, shipper, control, Balancer::new(1).0, 0));
         test(this, clock).await;
     });
 }
@@ -123,6 +123,33 @@ fn a_client_that_takes_no_replies_leaves_the_loop_at_rest() {
         let mut last = [0; 7];
         client.read_exact(&mut last).await.unwrap();
         assert_eq!(&last, b"+PONG\r\n");
+    });
+}
+
+#[test]
+fn short_inputs_run_together_in_their_order_unless_their_client_is_killed() {
+    with_silent_loop(async |this, _| {
+        let mut clients = Vec::new();
+        for words in [&["INCR", "n"][..], &["CLIENT", "KILL", "ID"], &["INCRBY", "n", "100"], &["INCR", "n"]]
+        {
+            let (client, stream) = connected().await;
+            this.greet(PortKind::Client, Socket::Tcp(stream, client.local_addr().unwrap()));
+            clients.push((client, words));
+        }
+        let killed = this.clients.borrow()[&3].shared.id.to_string();
+        for (key, (client, words)) in (1..).zip(&mut clients) {
+            let words: Vec<&str> =
+                words.iter().copied().chain((key == 2).then_some(killed.as_str())).collect();
+            client.write_all(&command(&words)).await.unwrap();
+            until(|| this.clients.borrow()[&key].is_queued()).await;
+        }
+        assert_eq!(this.node.tallies.calls(), 0);
+        tasks::local("flush", Rc::clone(&this).flush_forever());
+        let mut replies = Vec::new();
+        for (client, _) in &mut clients {
+            replies.push(read_once(client).await);
+        }
+        assert_eq!(replies, [":1\r\n", ":1\r\n", "", ":2\r\n"]);
     });
 }
 
@@ -245,7 +272,8 @@ fn what_waits_for_others_is_confirmed_when_it_was_run() {
             let (mut client, stream) = connected().await;
             this.greet(PortKind::Client, Socket::Tcp(stream, client.local_addr().unwrap()));
             client.write_all(&[command(&["SET", "a", "1"]), command(&["GET", "b"])].concat()).await.unwrap();
-            until(|| !this.owed.borrow().is_empty()).await;
+            until(|| this.clients.borrow().values().any(|client| client.is_queued())).await;
+            this.run_intake();
             client
         };
         let mut confirmed = begin().await;

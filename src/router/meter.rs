@@ -31,7 +31,11 @@ pub(super) struct Meter {
     /// Bytes from and to clients since [`Router::publish_stats`].
     bytes_in: u64,
     bytes_out: u64,
-    /// Commands since then, each with its duration in nanoseconds.
+    /// Requests that the current batch has forwarded, and that it has served for a peer. An atomic addition for each
+    /// would wait until its bytes are written.
+    pub(super) forwarded: u64,
+    pub(super) served_for_peers: u64,
+    /// Commands since [`Router::publish_stats`], each with its duration in nanoseconds.
     tracked: Vec<(&'static str, u64)>,
 }
 
@@ -44,6 +48,8 @@ impl Meter {
             is_monitored: false,
             bytes_in: 0,
             bytes_out: 0,
+            forwarded: 0,
+            served_for_peers: 0,
             tracked: Vec::new(),
         }
     }
@@ -142,6 +148,17 @@ impl Router {
         let result = work(self);
         self.note_spike(event, self.node.clock.boot().saturating_sub(began));
         result
+    }
+
+    /// Adds the counts of a batch to the node's.
+    #[inline]
+    pub(super) fn publish_batch_stats(&mut self) {
+        if self.meter.forwarded > 0 {
+            self.node.stats.forwarded.add(mem::take(&mut self.meter.forwarded));
+        }
+        if self.meter.served_for_peers > 0 {
+            self.node.stats.served_for_peers.add(mem::take(&mut self.meter.served_for_peers));
+        }
     }
 
     /// Adds this loop's counts to the node's.

@@ -62,8 +62,8 @@ use self::{
 };
 pub use self::{
     blocking::{WaitFor, WatermarkSet},
-    execution::{Batch, Executed, Seen, is_walk, workers},
-    forwarding::{Flush, Links, PeerLink, Publisher, frame, frame::LogPositions, reports_stalled},
+    execution::{BATCH_LIMIT, Batch, Executed, Seen, is_walk, workers},
+    forwarding::{Flush, Links, PeerLink, Publisher, RunReply, frame, frame::LogPositions, reports_stalled},
     gate::{Need, ReplyRun},
     outbox::{Completion, Output, PeerCompletion, Stage, Wakeups},
     request::{ReplySlot, ReplyTo, Request},
@@ -192,6 +192,7 @@ impl Router {
 
     /// Does the periodic work. The event loop calls this ten times a second, and counts the calls in `tick`.
     pub fn handle_tick(&mut self, tick: u64) {
+        self.split_old_runs();
         self.watch_lease();
         self.publish_stats();
         self.close_departed_links();

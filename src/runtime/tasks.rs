@@ -16,6 +16,15 @@ pub fn local(name: &'static str, task: impl Future<Output = ()> + 'static) {
     tokio::task::spawn_local(task);
 }
 
+/// Marks a point at which the thread may have hung or been preempted. A simulation can stop a thread only between two polls,
+/// so it yields here. Otherwise this does nothing.
+pub async fn preemption_point() {
+    #[cfg(test)]
+    if sim::is_running() {
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Starts a task of the control thread.
 pub fn control(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
     // A simulation has one runtime for all tasks.
@@ -63,11 +72,9 @@ pub fn thread(name: &str, work: impl FnOnce() -> io::Result<()> + Send + 'static
     thread::Builder::new().name(name.to_owned()).stack_size(STACK).spawn(guarded).map(drop)
 }
 
-/// Starts a [`thread`] with a runtime of its own, which runs the future that `main` returns. The runtime calls
-/// `before_sleep` whenever it runs out of work.
+/// Starts a [`thread`] with a runtime of its own, which runs the future that `main` returns.
 pub fn event_loop<F: Future<Output = io::Result<()>> + 'static>(
     name: &str,
-    before_sleep: impl Fn() + Send + Sync + 'static,
     main: impl FnOnce() -> F + Send + 'static,
 ) -> io::Result<()> {
     #[cfg(test)]
@@ -78,7 +85,7 @@ pub fn event_loop<F: Future<Output = io::Result<()>> + 'static>(
     }
     thread(name, move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_all().on_thread_park(before_sleep).build_local(Default::default())?.block_on(main())
+        builder.enable_all().build_local(Default::default())?.block_on(main())
     })
 }
 

@@ -53,7 +53,7 @@ use crate::{
         thread,
     },
     log,
-    net::{self, Phase, handshakes},
+    net::{self, Phase, balance::Balancer, handshakes},
     node::{Node, memory::Memory, snapshots::Snapshots},
     ops::{self, Ops, Watched, login::AtStart},
     replication,
@@ -433,14 +433,17 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let (running, mut all_ended) = mpsc::channel::<()>(1);
     let shipper = Arc::new(replication::Shipper::new(Arc::clone(&node)));
     let mut outlets = Some(outlets);
-    let (to_greeted, greeted) = handshakes::ways(options.threads);
+    let (balancer, handovers) = Balancer::new(options.threads);
     for (index, listeners) in listeners.tls.into_iter().enumerate() {
-        let start = handshakes::Start { identity: Arc::clone(&identity), phase: phases.clone() };
-        let loops = to_greeted.clone();
-        tasks::thread(&format!("tls-{index}"), move || handshakes::run(start, listeners, loops))?;
+        let start = handshakes::Start {
+            identity: Arc::clone(&identity),
+            phase: phases.clone(),
+            balancer: balancer.clone(),
+        };
+        tasks::thread(&format!("tls-{index}"), move || handshakes::run(start, listeners))?;
     }
-    for (index, (((peers, primaries), greeted), listeners)) in
-        peers.into_iter().zip(primaries).zip(greeted).zip(listeners.clients).enumerate()
+    for (index, (((peers, primaries), handovers), listeners)) in
+        peers.into_iter().zip(primaries).zip(handovers).zip(listeners.clients).enumerate()
     {
         let beside = outlets.take().map(|outlets| replication::Start {
             node: Arc::clone(&node),
@@ -453,7 +456,8 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
         let start = net::Start {
             node: Arc::clone(&node),
             listeners,
-            greeted,
+            balancer: balancer.clone(),
+            handovers,
             bus: Arc::clone(&bus),
             topology: told.clone(),
             peers,

@@ -18,6 +18,7 @@ mod short;
 mod tests;
 mod time_slice;
 mod transaction;
+mod waiting;
 mod window;
 mod writes;
 
@@ -40,8 +41,8 @@ use crate::{
         session::{Later, SessionHandler},
     },
     router::{
-        Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen, Stage,
-        TraceLevel, WaitFor, is_walk,
+        Batch, Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen,
+        Stage, TraceLevel, WaitFor, is_walk,
     },
     store::Key,
     telemetry::commandlog::{Kind, kept},
@@ -187,14 +188,14 @@ impl Session {
                 break;
             }
             if batch.is_over() && !self.parser.is_within() {
-                let limits = self.limits(router);
-                router.look_ahead(&mut batch, rest, &limits, self.recent, self.client.db);
+                self.parse_ahead(rest, &mut batch, router);
+                router.prefetch(std::slice::from_ref(&batch));
             }
             let len = match batch.next(rest) {
                 Some(seen) => {
                     self.recent = seen.command;
                     let may_be_short = may_be_short.get_or_insert_with(|| self.may_be_short(router));
-                    if *may_be_short && self.run_short(&seen, &mut run, router) {
+                    if *may_be_short && self.take_short_path(&seen, &mut run, router) {
                         used += seen.len;
                         continue;
                     }
@@ -228,6 +229,13 @@ impl Session {
         }
         self.has_more = used < input.len();
         used
+    }
+
+    /// Fills `batch` with the commands at the start of `input`, without running them. See [`Router::preload_batch`].
+    #[inline]
+    pub fn parse_ahead(&self, input: &[u8], batch: &mut Batch, router: &Router) {
+        debug_assert!(!self.parser.is_within(), "the input begins with a command");
+        router.parse_ahead(batch, input, &self.limits(router), self.recent, self.client.db);
     }
 
     /// Whether a reply has arrived that [`Self::release`] has to follow.
@@ -319,6 +327,7 @@ impl Session {
 
     /// Whether the next command is to be read now: not after QUIT, not while a command blocks or is paused, and not
     /// while too many requests are in flight.
+    #[inline]
     pub fn may_go_on(&self) -> bool {
         !self.client.closing
             && !self.paused
@@ -503,7 +512,7 @@ impl Session {
                 && !self.is_queueing()
         };
         let discard = matches!(before, Replies::Off | Replies::Skip) && !pushes() || self.client.follows;
-        let mark = self.output.tail().mark();
+        let mark = self.output.mark();
         match checked {
             Ok(command) if self.queues(command) => self.queue(command, seen, router),
             Ok(command) => {
@@ -526,7 +535,7 @@ impl Session {
         }
         let silenced = discard && self.client.replies == before;
         if silenced || (self.client.replies == Replies::Off && before != Replies::Off) {
-            self.output.tail().rewind(mark);
+            self.output.rewind(mark);
         }
         if invalidates {
             self.await_invalidations(self.output.reply_slots() == reply_slots, router);
@@ -536,7 +545,7 @@ impl Session {
 
     /// Counts a command whose reply begins at `mark`, and notes it where settings or watching clients ask for that. The
     /// time of one that runs elsewhere is measured there.
-    #[inline]
+    #[inline(always)]
     fn account(
         &mut self,
         command: &'static Command,
@@ -548,10 +557,11 @@ impl Session {
         let lap = router.lap();
         let nanos = lap.filter(|_| !is_elsewhere);
         router.tally().call(command.number, router.stopwatch().took());
-        if is_error(self.output.since(mark)) {
-            router.note_error(Some(command), self.output.since(mark));
+        let (bytes, reply) = self.output.reply_since(mark);
+        if is_error(bytes) {
+            router.note_error(Some(command), bytes);
         }
-        let (request, reply) = (seen.len as u64, self.output.written_since(mark) as u64);
+        let (request, reply) = (seen.len as u64, reply as u64);
         if lap.is_some()
             || router.settings().stands_out(Kind::LargeRequest, request)
             || router.settings().stands_out(Kind::LargeReply, reply)

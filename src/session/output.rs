@@ -3,13 +3,12 @@
 //! Replies leave in the order of their requests. One that comes from elsewhere, or later, leaves a reply slot; what follows
 //! it is kept until the reply slot is filled. The output also knows which requests came together, as a batch.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use ringfort_protocol::Resp;
 
 use super::{
     footprint::{Footprint, Kinds},
+    waiting::{Awaited, Size, Waiting},
     window::{IN_FLIGHT_LIMIT, Window},
 };
 use crate::{
@@ -19,14 +18,7 @@ use crate::{
         reply::{Mark, SHARE_FROM},
     },
     router::ReplySlot,
-    store::allocated,
 };
-
-/// How many parts a connection keeps room for while it waits for no reply.
-const PARTS_KEPT: usize = 4;
-
-/// How many it gets room for once it needs more: those of a usual pipeline.
-const PARTS_OF_BATCH: usize = 32;
 
 /// More bytes than this do not wait for the rest of their batch.
 const WHOLE_BATCH_LIMIT: usize = 16 << 10;
@@ -97,14 +89,12 @@ impl Spare {
 pub struct Output {
     /// What can be sent.
     ready: Reply,
-    /// What cannot be sent yet, since its first part is a reply slot.
-    waiting: VecDeque<Part>,
-    /// The number of the first part in `waiting`.
+    /// What cannot be sent yet; `None` if there is no reply slot.
+    waiting: Option<Box<Waiting>>,
+    /// The number of the first reply slot in `waiting`.
     first: u64,
     /// The requests that the reply slots stand for.
     window: Window,
-    /// The size of the replies in `waiting`, without the last part, which may still grow.
-    kept: Size,
     /// Bytes of the partial replies that the router holds for the reply slots.
     gathered: usize,
     /// The number of the batch whose requests are being run.
@@ -115,104 +105,73 @@ pub struct Output {
     unanswered_kinds: Kinds,
 }
 
-#[derive(Debug)]
-enum Part {
-    ReplySlot {
-        discard: bool,
-        command: &'static Command,
-        batch: u32,
-        request: usize,
-        footprint: Option<Footprint>,
-    },
-    Reply(Reply),
-}
-
-/// The size of replies, in bytes.
-#[derive(Clone, Copy, Debug, Default)]
-struct Size {
-    /// Their length, without large values.
-    len: usize,
-    /// The memory of their buffers.
-    capacity: usize,
-    /// The length of their large values.
-    shared: usize,
-}
-
-impl Size {
-    fn of(reply: &Reply) -> Self {
-        let shared = reply.shared.iter().map(|(_, value)| value.len()).sum();
-        Self { len: reply.bytes.len(), capacity: allocated(reply.bytes.capacity()), shared }
-    }
-
-    fn total(self) -> usize {
-        self.len + self.shared
-    }
-
-    fn add(&mut self, reply: &Reply) {
-        let Self { len, capacity, shared } = Self::of(reply);
-        *self =
-            Self { len: self.len + len, capacity: self.capacity + capacity, shared: self.shared + shared };
-    }
-
-    fn remove(&mut self, reply: &Reply) {
-        let Self { len, capacity, shared } = Self::of(reply);
-        *self =
-            Self { len: self.len - len, capacity: self.capacity - capacity, shared: self.shared - shared };
-    }
-}
-
 impl Output {
     /// The requests that are run from now on came together.
     pub fn begin_batch(&mut self) {
         self.batch = self.batch.wrapping_add(1);
-        if self.waiting.is_empty() && self.ready.is_empty() {
+        if self.waiting.is_none() && self.ready.is_empty() {
             self.ready_batch = Some(self.batch);
         }
     }
 
     /// All earlier input has run: if that is answered too, the next requests start a new pipeline.
     pub(super) fn begin_pipeline(&mut self) {
-        if self.waiting.is_empty() {
+        if self.waiting.is_none() {
             self.window.begin_pipeline();
         }
     }
 
     /// Whether all that can be sent is the beginning of a batch, of which other replies are still to come.
     pub fn is_part_of_batch(&self) -> bool {
-        let Some(Part::ReplySlot { batch, .. }) = self.waiting.front() else { return false };
+        let Some(Awaited { batch, .. }) = self.awaited(0) else { return false };
         let is_short = self.ready.shared.is_empty() && self.ready.bytes.len() <= WHOLE_BATCH_LIMIT;
         is_short && !self.ready.is_empty() && self.ready_batch == Some(*batch)
     }
 
     /// Where the next reply is written.
+    #[inline]
     pub fn tail(&mut self) -> &mut Reply {
-        if self.waiting.is_empty() {
-            return &mut self.ready;
-        }
-        if !matches!(self.waiting.back(), Some(Part::Reply(_))) {
-            self.waiting.push_back(Part::Reply(Reply::new(self.ready.resp)));
-        }
-        match self.waiting.back_mut() {
-            Some(Part::Reply(reply)) => reply,
-            _ => &mut self.ready,
+        match &mut self.waiting {
+            None => &mut self.ready,
+            Some(waiting) => waiting.tail_mut(),
         }
     }
 
-    /// Bytes that were written to [`Output::tail`] since `mark` was taken of it; none if a reply slot was left since.
-    pub fn written_since(&self, mark: Mark) -> usize {
-        match self.waiting.back() {
-            None => self.ready.len_since(mark),
-            Some(Part::Reply(reply)) => reply.len_since(mark),
-            Some(Part::ReplySlot { .. }) => 0,
+    /// The end of [`Output::tail`].
+    #[inline]
+    pub(super) fn mark(&self) -> Mark {
+        self.waiting.as_ref().map_or(&self.ready, |waiting| waiting.tail()).mark()
+    }
+
+    /// [`Output::tail`], unless the output ends with a reply slot.
+    #[inline]
+    fn written_tail(&self) -> Option<&Reply> {
+        match &self.waiting {
+            None => Some(&self.ready),
+            Some(waiting) => waiting.ends_with_reply().then(|| waiting.tail()),
+        }
+    }
+
+    /// [`Output::since`], and the length of that reply with its large values. Both are empty if a reply slot was left since.
+    #[inline(always)]
+    pub(super) fn reply_since(&self, mark: Mark) -> (&[u8], usize) {
+        match self.written_tail() {
+            Some(tail) if tail.shared.is_empty() => (tail.since(mark), tail.since(mark).len()),
+            Some(tail) => (tail.since(mark), tail.len_since(mark)),
+            None => (&[], 0),
         }
     }
 
     /// The bytes that were written to [`Output::tail`] since `mark` was taken of it, without large values.
+    #[inline]
     pub fn since(&self, mark: Mark) -> &[u8] {
-        match self.waiting.back() {
-            None => self.ready.since(mark),
-            Some(Part::Reply(reply)) => reply.since(mark),
-            Some(Part::ReplySlot { .. }) => &[],
+        self.written_tail().map_or(&[], |tail| tail.since(mark))
+    }
+
+    /// Drops the reply that was written since `mark`. A command either writes its reply or leaves a reply slot.
+    pub(super) fn rewind(&mut self, mark: Mark) {
+        if self.written_tail().is_some() {
+            self.tail().rewind(mark);
         }
     }
 
@@ -233,6 +192,7 @@ impl Output {
     }
 
     /// [`Self::reserve_slot`] for a request that later ones may have to wait for.
+    #[inline]
     pub(super) fn reserve_slot_with(
         &mut self,
         footprint: Option<Footprint>,
@@ -243,84 +203,89 @@ impl Output {
         if let Some(footprint) = footprint {
             self.unanswered_kinds = self.unanswered_kinds.with(footprint.kind);
         }
-        if let Some(Part::Reply(reply)) = self.waiting.back() {
-            self.kept.add(reply);
-        }
-        if self.waiting.len() == PARTS_KEPT {
-            self.waiting.reserve(PARTS_OF_BATCH - PARTS_KEPT);
-        }
-        self.waiting.push_back(Part::ReplySlot { discard, command, batch: self.batch, request, footprint });
+        let (reply_slot, resp) = (self.next_reply_slot(), self.ready.resp);
+        let waiting = self.waiting.get_or_insert_with(|| Box::new(Waiting::new(resp)));
+        waiting.push(Awaited { discard, command, batch: self.batch, request, footprint });
         self.window.start(request);
-        ReplySlot(self.first + self.waiting.len() as u64 - 1)
+        reply_slot
+    }
+
+    /// The reply slot that will be left next.
+    #[inline]
+    pub(super) fn next_reply_slot(&self) -> ReplySlot {
+        ReplySlot(self.first + self.slot_count() as u64)
+    }
+
+    /// The number of reply slots from the first one that is not filled on.
+    #[inline]
+    fn slot_count(&self) -> usize {
+        self.waiting.as_ref().map_or(0, |waiting| waiting.len())
+    }
+
+    #[inline]
+    fn awaited(&self, index: usize) -> Option<&Awaited> {
+        self.waiting.as_ref()?.awaited(index)
+    }
+
+    /// The index and the request of a reply slot that is not filled.
+    #[inline]
+    fn find(&self, reply_slot: ReplySlot) -> Option<(usize, Awaited)> {
+        let index = usize::try_from(reply_slot.0.checked_sub(self.first)?).ok()?;
+        Some((index, *self.awaited(index)?))
     }
 
     /// The command whose reply a slot is for.
     pub(super) fn command_of(&self, reply_slot: ReplySlot) -> Option<&'static Command> {
-        match self.waiting.get(usize::try_from(reply_slot.0.checked_sub(self.first)?).ok()?)? {
-            Part::ReplySlot { command, .. } => Some(command),
-            Part::Reply(_) => None,
-        }
+        Some(self.find(reply_slot)?.1.command)
     }
 
     /// Fills a reply slot, if it is there still. The replies that it held back can be sent then. Returns the command that it
     /// was for.
     pub fn fill(&mut self, reply_slot: ReplySlot, reply: Vec<u8>) -> Option<&'static Command> {
-        let index = reply_slot.0.checked_sub(self.first)?;
-        let parts = self.waiting.len();
-        let part = self.waiting.get_mut(index as usize)?;
-        let Part::ReplySlot { discard, command, batch, request, .. } = *part else { return None };
-        self.window.finish(request, reply.len());
-        let mut reply = if discard { Vec::new() } else { reply };
+        let (index, awaited) = self.find(reply_slot)?;
+        self.window.finish(awaited.request, reply.len());
+        let mut reply = if awaited.discard { Vec::new() } else { reply };
         if reply.len() >= SHARE_FROM {
             // It is queued as it is, and only its length is known from then on.
             reply.shrink_to_fit();
         }
-        if index == 0 {
-            self.waiting.pop_front();
-            self.first += 1;
-            if self.ready.is_empty() {
-                self.ready_batch = Some(batch);
-            }
-            self.ready.extend(reply);
-            self.move_up();
-        } else {
-            let reply = Reply { bytes: reply, ..Reply::new(self.ready.resp) };
-            if index as usize + 1 < parts {
-                self.kept.add(&reply);
-            }
-            *part = Part::Reply(reply);
+        match index {
+            0 => self.fill_first(awaited.batch, |ready| ready.extend(reply)),
+            _ => self.waiting.as_mut()?.fill(index, reply),
         }
-        Some(command)
+        Some(awaited.command)
     }
 
-    fn move_up(&mut self) {
-        while let Some(Part::Reply(_)) = self.waiting.front() {
-            let Some(Part::Reply(reply)) = self.waiting.pop_front() else { return };
-            self.first += 1;
-            if !self.waiting.is_empty() {
-                self.kept.remove(&reply);
-            }
-            if reply.shared.is_empty() {
-                self.ready.extend(reply.bytes);
-                continue;
-            }
-            let base = self.ready.bytes.len();
-            self.ready.bytes.extend_from_slice(&reply.bytes);
-            self.ready.shared.extend(reply.shared.into_iter().map(|(at, value)| (base + at, value)));
+    /// Like [`Output::fill`], for a small reply that is borrowed.
+    #[inline]
+    pub(super) fn fill_with_copy(&mut self, reply_slot: ReplySlot, reply: &[u8]) {
+        let Some((index, awaited)) = self.find(reply_slot) else { return };
+        self.window.finish(awaited.request, reply.len());
+        let reply = if awaited.discard { &[] } else { reply };
+        match &mut self.waiting {
+            Some(waiting) if index > 0 => waiting.fill_with_copy(index, reply),
+            _ => self.fill_first(awaited.batch, |ready| ready.bytes.extend_from_slice(reply)),
         }
-        if self.waiting.is_empty() {
-            self.waiting.shrink_to(PARTS_KEPT);
-            self.unanswered_kinds = Kinds::NONE;
+    }
+
+    /// Fills the first reply slot, which is of this batch, with what `put` appends.
+    #[inline]
+    fn fill_first(&mut self, batch: u32, put: impl FnOnce(&mut Reply)) {
+        let Some(waiting) = &mut self.waiting else { return };
+        if self.ready.is_empty() {
+            self.ready_batch = Some(batch);
+        }
+        put(&mut self.ready);
+        self.first += waiting.pass_on(&mut self.ready) as u64;
+        if waiting.len() == 0 {
+            (self.waiting, self.unanswered_kinds) = (None, Kinds::NONE);
         }
     }
 
     /// The size of the replies that wait behind a reply slot.
+    #[inline]
     fn kept(&self) -> Size {
-        let mut kept = self.kept;
-        if let Some(Part::Reply(last)) = self.waiting.back() {
-            kept.add(last);
-        }
-        kept
+        self.waiting.as_ref().map_or_else(Size::default, |waiting| waiting.size())
     }
 
     /// Sets the bytes of the partial replies that the router holds for the reply slots.
@@ -331,7 +296,7 @@ impl Output {
     /// Whether another request may start before a reply slot is filled.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.is_none()
             || self.window.is_open() && self.kept().total() + self.gathered < IN_FLIGHT_LIMIT
     }
 
@@ -345,7 +310,7 @@ impl Output {
     /// Whether [`Output::measure`] would add nothing.
     #[inline]
     pub(super) fn is_small(&self) -> bool {
-        self.waiting.is_empty() && self.ready.shared.is_empty() && self.ready.bytes.len() < MEASURED_FROM
+        self.waiting.is_none() && self.ready.shared.is_empty() && self.ready.bytes.len() < MEASURED_FROM
     }
 
     /// Adds the memory of the replies, and of the requests in flight, to `usage`.
@@ -357,12 +322,10 @@ impl Output {
             usage.allocated += ready.len;
             usage.shared += ready.shared;
         }
-        if self.waiting.is_empty() {
-            return;
-        }
-        let kept = self.kept();
+        let Some(waiting) = &self.waiting else { return };
+        let kept = waiting.size();
         usage.output += kept.total() + self.gathered;
-        usage.allocated += kept.capacity + self.waiting.capacity() * size_of::<Part>();
+        usage.allocated += waiting.allocated();
         usage.shared += kept.shared;
         usage.requests += self.window.bytes();
         usage.routed += self.window.bytes() + self.gathered;
@@ -375,19 +338,14 @@ impl Output {
 
     /// The reply slots that have a footprint, oldest first.
     pub(super) fn footprints(&self) -> impl Iterator<Item = (ReplySlot, Footprint)> {
-        self.waiting.iter().zip(self.first..).filter_map(|(part, number)| match part {
-            Part::ReplySlot { footprint, .. } => Some((ReplySlot(number), (*footprint)?)),
-            Part::Reply(_) => None,
-        })
+        (0..self.slot_count())
+            .filter_map(|index| Some((ReplySlot(self.first + index as u64), self.awaited(index)?.footprint?)))
     }
 
     /// The reply slot that was left last, unless it is filled.
     pub(super) fn last_reply_slot(&self) -> Option<(ReplySlot, Option<Footprint>)> {
-        // One part takes all replies that follow it.
-        self.waiting.iter().enumerate().rev().take(2).find_map(|(index, part)| match part {
-            Part::ReplySlot { footprint, .. } => Some((ReplySlot(self.first + index as u64), *footprint)),
-            Part::Reply(_) => None,
-        })
+        let index = self.slot_count().checked_sub(1)?;
+        Some((ReplySlot(self.first + index as u64), self.awaited(index)?.footprint))
     }
 
     /// A superset of the kinds of the [footprints](Self::footprints). It is empty if there is no reply slot.
@@ -423,8 +381,8 @@ impl Output {
     /// Drops all that was not sent, and all reply slots: the node has lost the right to confirm it.
     pub fn withdraw(&mut self) {
         self.ready = Reply::new(self.ready.resp);
-        self.first += self.waiting.len() as u64;
-        (self.waiting, self.window, self.kept, self.unanswered_kinds) = Default::default();
+        self.first += self.slot_count() as u64;
+        (self.waiting, self.window, self.unanswered_kinds) = Default::default();
     }
 
     /// Writes replies in this version from now on.
@@ -462,6 +420,35 @@ mod tests {
         assert_eq!(sent(&mut output), "+b\r\n+c\r\n+d\r\n+e\r\n");
         output.tail().simple("f");
         assert_eq!((sent(&mut output), output.reply_slots()), ("+f\r\n".into(), 0));
+    }
+
+    #[test]
+    fn an_endless_pipeline_keeps_its_order_and_bounded_memory() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let (mut output, mut open) = (Output::default(), Vec::new());
+        let (mut expected, mut received, mut peak) = (Vec::new(), Vec::new(), 0);
+        for number in 0..20_000 {
+            let len = if rng.u8(..) == 0 { SHARE_FROM + 1 } else { rng.usize(..600) };
+            let (value, mut reply) = (Bytes::from(vec![number as u8; len]), Reply::default());
+            reply.bulk(&value);
+            expected.extend_from_slice(&reply.bytes);
+            match rng.u8(..4) {
+                0 => output.tail().bulk_shared(&value),
+                1 => output.tail().extend(reply.bytes),
+                _ => open.push((reserve_slot(&mut output), reply.bytes)),
+            }
+            // One slot always stays open, until the end.
+            while open.len() > if number < 19_999 { 8 } else { 0 } {
+                match open.remove(rng.usize(..open.len())) {
+                    (reply_slot, reply) if rng.bool() => output.fill_with_copy(reply_slot, &reply),
+                    (reply_slot, reply) => assert!(output.fill(reply_slot, reply).is_some()),
+                }
+            }
+            received.extend(output.take_ready().into_bytes());
+            peak = peak.max(output.waiting.as_ref().map_or(0, |waiting| waiting.allocated()));
+        }
+        assert!(received == expected && output.waiting.is_none());
+        assert!(peak < 256 << 10, "{peak}");
     }
 
     #[test]
@@ -519,7 +506,7 @@ mod tests {
         let mut usage = Usage::default();
         output.measure(&mut usage);
         assert_eq!((usage.shared, usage.requests), (value.len(), 30));
-        assert!(usage.output > value.len() && usage.allocated < 1_000 && !output.has_room());
+        assert!(usage.output > value.len() && usage.allocated < 2_000 && !output.has_room());
         output.fill(reply_slot, b"+a\r\n".to_vec());
         assert!(output.has_room() && output.is_full());
         output.take_ready();
@@ -584,7 +571,7 @@ mod tests {
         reply_slots
             .into_iter()
             .for_each(|reply_slot| assert!(output.fill(reply_slot, b"+a\r\n".to_vec()).is_some()));
-        assert!(output.waiting.capacity() <= PARTS_KEPT);
+        assert!(output.waiting.is_none());
     }
 
     #[test]

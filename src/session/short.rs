@@ -1,14 +1,17 @@
-//! The short path: most commands are about the data of one key that is served here, and come when nothing is unusual.
+//! The short path: most commands are about the data of one key, and come when nothing is unusual.
 //!
 //! The general path ([`Session::command`]) checks for each command whether anything is unusual; here that is checked
 //! once for many commands. Both paths have the same results: replies, effects, order, and all that is counted and
 //! logged. A command that the short path does not take has left no trace, and takes the general path.
 
+use ringfort_protocol::Args;
+
 use super::Session;
 use crate::{
-    clients::Replies,
-    commands::{Command, access},
-    router::{ReplyRun, Router, Seen},
+    clients::{PortKind, Replies},
+    commands::{Command, access, error::is_error},
+    router::{PeerIndex, ReplyRun, Router, RunReply, Seen},
+    store::Key,
 };
 
 impl Session {
@@ -25,25 +28,82 @@ impl Session {
     }
 
     /// Whether the client's user may run a command of one key. Others are checked on the general path.
-    fn may_run_short(&mut self, command: &'static Command, seen: &Seen<'_>) -> bool {
-        let (Some(key), Some(_)) = (seen.key, seen.handler) else { return false };
-        access::may_use_one(&self.client.user, command, seen.args, key, self.client.db, &mut self.allowed_by)
+    fn may_run_short(&mut self, command: &'static Command, args: Args<'_>, key: Key<'_>) -> bool {
+        access::may_use_one(&self.client.user, command, args, key, self.client.db, &mut self.allowed_by)
     }
 
-    /// Runs a command if it is one for the short path. If its reply has to wait for replicas, adds it to `run`.
-    pub(super) fn run_short(
+    /// Runs or forwards a command if it is one for the short path. If its reply has to wait for replicas, adds it to `run`.
+    #[inline]
+    pub(super) fn take_short_path(
         &mut self,
         seen: &Seen<'_>,
         run: &mut Option<ReplyRun>,
         router: &mut Router,
     ) -> bool {
-        let Some(command) = seen.command else { return false };
-        if self.client.is_limited && !self.may_run_short(command, seen) {
+        let (Some(command), Some(key), Some(_)) = (seen.command, seen.key, seen.handler) else {
+            return false;
+        };
+        if self.client.is_limited && !self.may_run_short(command, seen.args, key) {
             return false;
         }
         if self.may_have_to_wait(command, router) {
             return false;
         }
+        let Some(peer) = router.run_to_owner(key, seen.len) else {
+            return self.run_short(command, seen, run, router);
+        };
+        if let Some(run) = run.take() {
+            self.hold_run(run, router);
+        }
+        self.forward_short(command, seen, key, peer, router)
+    }
+
+    /// Forwards a command in the run of the link to `peer`, unless it has to wait, to be redirected, or may be read here.
+    fn forward_short(
+        &mut self,
+        command: &'static Command,
+        seen: &Seen<'_>,
+        key: Key<'_>,
+        peer: PeerIndex,
+        router: &mut Router,
+    ) -> bool {
+        if self.client.door != PortKind::Client || self.client.readonly {
+            return false;
+        }
+        let request = self.request(command, seen.args);
+        let position = self.position(&request, &[key], router);
+        if self.must_defer(position, &[key], router)
+            || !router.forward_in_run((self.key, self.output.next_reply_slot()), &request, key, peer)
+        {
+            return false;
+        }
+        let mark = self.output.mark();
+        self.leave_ordered_reply_slot(position, false, command, seen.len);
+        (self.last, self.postponed) = (Some(command), false);
+        self.account(command, seen, mark, true, router);
+        true
+    }
+
+    /// Like [`Session::complete`], for the reply to a command that the short path has forwarded.
+    #[inline]
+    pub fn splice(&mut self, reply: RunReply<'_>, router: &mut Router) {
+        if is_error(reply.bytes) || self.client.syncs_writes() {
+            return self.complete(reply.into(), router);
+        }
+        self.backlog.note_reply();
+        self.writes.note(&reply.written);
+        self.output.fill_with_copy(reply.reply_slot, reply.bytes);
+    }
+
+    /// Runs a command, if this node can do so at once.
+    #[inline]
+    fn run_short(
+        &mut self,
+        command: &'static Command,
+        seen: &Seen<'_>,
+        run: &mut Option<ReplyRun>,
+        router: &mut Router,
+    ) -> bool {
         let out = self.output.tail();
         let mark = out.mark();
         let (db, silent) = (self.client.db, self.client.no_touch);

@@ -54,6 +54,7 @@ pub struct Writes {
 
 impl Writes {
     /// Notes what a command has written.
+    #[inline]
     pub fn note(&mut self, written: &LogPositions) {
         for write in written {
             match self.recent.last_mut() {

@@ -1,20 +1,20 @@
 //! Parses pipelined commands ahead, before the first of them runs.
 //!
 //! The look-ahead finds the arguments, the command and the hash of the key, and none of these is computed again. The keys
-//! are prefetched together ([`Store::prefetch`]), so that a pipeline waits for memory about as long as one command does.
+//! are prefetched together ([`Store::prefetch_all`]), so that a pipeline waits for memory about as long as one command does.
 //! Nothing else depends on a batch: its commands run one after the other, each as if it had arrived alone.
 
 use ringfort_protocol::{Args, Limits, Span, whole_command};
 use smallvec::SmallVec;
 
 use crate::{
-    commands::{self, Command, Handler, Run},
+    commands::{self, Command, Flags, Handler, Run},
     router::{Router, forwarding::frame},
-    store::{DATABASES, Key, Store},
+    store::{DATABASES, Intent, Key, Probe, Store},
 };
 
 /// The most commands in a batch. Their data should fit into the L1 cache.
-const BATCH_LIMIT: usize = 32;
+pub const BATCH_LIMIT: usize = 32;
 
 /// A cleared batch keeps capacity for this many argument spans.
 const SPANS_KEPT: usize = 4096;
@@ -34,13 +34,17 @@ pub struct Seen<'a> {
     pub handler: Option<Handler>,
 }
 
-/// Commands that are parsed and have not run yet. Each event loop has one batch.
+/// Commands of one connection that are parsed and have not run yet.
 #[derive(Debug, Default)]
 pub struct Batch {
     entries: Vec<Entry>,
     /// The number of entries that [`Batch::next`] has returned.
     taken: usize,
     spans: Vec<Span>,
+    /// The database of the commands.
+    db: u8,
+    /// [`Store::slot_rule_changes`] when their slots were computed.
+    slot_rule_changes: u64,
 }
 
 /// A [`Seen`] without references to the input buffer, which the connection owns.
@@ -64,15 +68,23 @@ struct KeyArg {
 
 impl Batch {
     /// Whether all commands were taken.
+    #[inline]
     pub fn is_over(&self) -> bool {
-        self.taken == self.entries.len()
+        self.remaining() == 0
+    }
+
+    /// The number of commands that were not taken.
+    #[inline]
+    pub fn remaining(&self) -> usize {
+        self.entries.len() - self.taken
     }
 
     /// Takes the next command. `input` must start with that command.
+    #[inline]
     pub fn next<'a>(&'a mut self, input: &'a [u8]) -> Option<Seen<'a>> {
         let Entry { len, spans: (from, to), command, key, handler } = *self.entries.get(self.taken)?;
         self.taken += 1;
-        let args = Args::new(&input[..len], &self.spans[from..to]);
+        let args = Args::encoded(&input[..len], &self.spans[from..to]);
         let key = key.map(|KeyArg { index, hash, slot }| Key { bytes: args.at(index), hash, slot });
         Some(Seen { args, len, command, key, handler })
     }
@@ -90,41 +102,40 @@ impl Batch {
     fn fill(&mut self, input: &[u8], limits: &Limits, mut recent: Option<&'static Command>, store: &Store) {
         self.clear();
         let mut rest = input;
-        while self.entries.len() < BATCH_LIMIT && self.push(rest, limits, recent, store) {
-            let last = self.entries[self.entries.len() - 1];
-            if last.command.is_none_or(|command| !is_data_command(command)) {
-                break;
-            }
-            (rest, recent) = (&rest[last.len..], last.command);
+        while self.entries.len() < BATCH_LIMIT
+            && let Some((len, command)) = self.push(rest, limits, recent, store)
+            && command.is_some_and(is_data_command)
+        {
+            (rest, recent) = (&rest[len..], command);
         }
     }
 
-    /// Fills the batch from the request frames of a peer. Returns the database of the last request, which is not validated.
+    /// Fills the batch from the request frames of a peer. Its database is that of the last request, and is not validated.
     #[inline]
-    fn fill_from_frames(&mut self, input: &[u8], store: &Store) -> u8 {
+    fn fill_from_frames(&mut self, input: &[u8], store: &Store) {
         self.clear();
-        let (mut rest, mut recent, mut db) = (input, None, 0);
+        let (mut rest, mut recent) = (input, None);
         while self.entries.len() < BATCH_LIMIT
             && let Ok(Some((body, len))) = frame::split(rest)
             && let Some(request) = frame::request(body)
-            && self.push(request.command, &Limits::BETWEEN_NODES, recent, store)
+            && let Some((_, command)) = self.push(request.command, &Limits::BETWEEN_NODES, recent, store)
         {
-            (rest, recent) = (&rest[len..], self.entries[self.entries.len() - 1].command);
-            db = request.db;
+            (rest, recent, self.db) = (&rest[len..], command, request.db);
         }
-        db
     }
 
-    /// Parses the command at the start of `input`, and appends it. Returns `false` if there is no complete command.
+    /// Parses the command at the start of `input`, and appends it. Returns its length and what it names, or `None` if there
+    /// is no complete command.
+    #[inline(always)]
     fn push(
         &mut self,
         input: &[u8],
         limits: &Limits,
         recent: Option<&'static Command>,
         store: &Store,
-    ) -> bool {
+    ) -> Option<(usize, Option<&'static Command>)> {
         let from = self.spans.len();
-        let Some(len) = whole_command(input, &mut self.spans, limits) else { return false };
+        let len = whole_command(input, &mut self.spans, limits)?;
         let args = Args::new(input, &self.spans[from..]);
         let command = commands::find_again(args.at(0), recent);
         let mut entry = Entry { len, spans: (from, self.spans.len()), command, key: None, handler: None };
@@ -136,15 +147,15 @@ impl Batch {
             entry.handler = if let Run::Data(handler) = command.run { Some(handler) } else { None };
         }
         self.entries.push(entry);
-        true
+        Some((len, command))
     }
 }
 
 impl Router {
-    /// Fills `batch` with the complete commands at the start of `input`, and prefetches their keys in database `db`. Stops
-    /// after a command that may change how the next one is parsed, or in which database it runs. `recent` is the previous
-    /// command of the connection.
-    pub fn look_ahead(
+    /// Fills `batch` with the complete commands at the start of `input`, which run in database `db`. Stops after a command
+    /// that may change how the next one is parsed, or in which database it runs. `recent` is the previous command of the
+    /// connection.
+    pub fn parse_ahead(
         &self,
         batch: &mut Batch,
         input: &[u8],
@@ -152,27 +163,45 @@ impl Router {
         recent: Option<&'static Command>,
         db: u8,
     ) {
+        (batch.db, batch.slot_rule_changes) = (db, self.node.store.slot_rule_changes());
         batch.fill(input, limits, recent, &self.node.store);
-        self.prefetch_batch(batch, db);
     }
 
-    /// Like [`Router::look_ahead`], for the request frames at the start of `input`.
+    /// Fills `batch` from the request frames at the start of `input`, and prefetches their keys.
     pub(in crate::router) fn look_ahead_at_frames(&self, batch: &mut Batch, input: &[u8]) {
-        let db = batch.fill_from_frames(input, &self.node.store);
-        if db < DATABASES {
-            self.prefetch_batch(batch, db);
+        batch.fill_from_frames(input, &self.node.store);
+        if batch.db < DATABASES {
+            self.prefetch(std::slice::from_ref(batch));
         }
     }
 
-    /// Prefetches the local keys of a batch. If all its commands have the same key, prefetching gains nothing.
-    fn prefetch_batch(&self, batch: &Batch, db: u8) {
+    /// Prefetches the local keys of these batches together. For a single key, prefetching gains nothing.
+    pub fn prefetch(&self, batches: &[Batch]) {
         let store = &self.node.store;
-        let keys = batch.entries.iter().filter_map(|entry| entry.key);
-        let here = keys.filter(|key| self.is_here(store.shard_of(key.slot)));
-        let mut here: SmallVec<[_; BATCH_LIMIT]> = here.map(|key| Key::unnamed(key.hash, key.slot)).collect();
-        here.dedup_by_key(|key| key.hash);
-        if here.len() > 1 {
-            store.prefetch(db, &here);
+        let (mut probes, mut last) = (SmallVec::<[Probe; 2 * BATCH_LIMIT]>::new(), None);
+        for batch in batches {
+            for entry in &batch.entries {
+                if let (Some(KeyArg { hash, slot, .. }), Some(command)) = (entry.key, entry.command)
+                    && self.is_here(store.shard_of(slot))
+                    && last.replace(hash) != Some(hash)
+                {
+                    let intent = if command.flags.has(Flags::WRITE) { Intent::Write } else { Intent::Read };
+                    probes.push(Probe::new(batch.db, Key::unnamed(hash, slot), intent));
+                }
+            }
+        }
+        if probes.len() > 1 {
+            store.prefetch_all(&mut probes);
+        }
+    }
+
+    /// Makes `batch` the one that the next [`Router::take_batch`] returns, unless the slots of its keys may have changed
+    /// since it was filled.
+    #[inline]
+    pub fn preload_batch(&mut self, batch: &mut Batch) {
+        debug_assert!(self.execution.batch.is_over(), "a batch is preloaded twice");
+        if batch.slot_rule_changes == self.node.store.slot_rule_changes() {
+            std::mem::swap(&mut self.execution.batch, batch);
         }
     }
 }

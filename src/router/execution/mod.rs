@@ -79,7 +79,7 @@ pub(super) use self::{
 };
 use self::{attempt::Attempt, changes::Unannounced, client::CurrentClient, eviction::Evicting};
 pub use self::{
-    batch::{Batch, Seen},
+    batch::{BATCH_LIMIT, Batch, Seen},
     execute::Executed,
     walk::is_walk,
 };
@@ -131,6 +131,7 @@ impl Router {
     pub fn return_batch(&mut self, mut batch: Batch) {
         batch.clear();
         self.execution.batch = batch;
+        self.publish_batch_stats();
     }
 
     /// The buffer in which sessions parse the arguments of commands that are not part of a batch.

@@ -13,6 +13,7 @@ use super::{
     control::{Control, LinkId, Notice, Resume},
     frame,
     permit::needs_permit,
+    run::Aliases,
 };
 use crate::{
     commands::{CommandError, Flags, Run},
@@ -63,6 +64,8 @@ pub(super) struct Broken {
     relay_at: BootTime,
     /// Its requests, in the order in which they were sent.
     requests: Vec<PendingId>,
+    /// The ids under which those of its run were sent.
+    aliases: Aliases,
 }
 
 impl Broken {
@@ -73,7 +76,12 @@ impl Broken {
         expires_at: BootTime,
         now: BootTime,
     ) -> Self {
-        Self { link, owner, received, expires_at, broke_at: now, relay_at: now, requests: Vec::new() }
+        let (requests, aliases) = Default::default();
+        Self { link, owner, received, expires_at, broke_at: now, relay_at: now, requests, aliases }
+    }
+
+    pub(super) fn with_aliases(self, aliases: Aliases) -> Self {
+        Self { aliases, ..self }
     }
 
     pub(super) fn id(&self) -> LinkId {
@@ -106,7 +114,7 @@ impl Broken {
 
     /// Moves the requests into a copy, and leaves a placeholder without requests.
     fn take(&mut self) -> Self {
-        Self { requests: mem::take(&mut self.requests), ..*self }
+        Self { requests: mem::take(&mut self.requests), aliases: mem::take(&mut self.aliases), ..*self }
     }
 }
 
@@ -142,10 +150,10 @@ impl Router {
 
     /// Handles [`Notice::Resumed`]: the owner, which is now in `incarnation`, has fenced the connection with this number.
     pub(super) fn handle_link_resumed(&mut self, number: u64, incarnation: u64, frames: Option<&[u8]>) {
-        let Some((peer, broken)) = self.links.take_broken(number) else { return };
+        let Some((peer, mut broken)) = self.links.take_broken(number) else { return };
         let is_complete = frames.is_some_and(|frames| {
             ringfort_cluster::host::mistake("resend_executed_writes")
-                || self.replay_journal(peer, &broken, frames)
+                || self.replay_journal(peer, &mut broken, frames)
         });
         // If the replies are lost because either node has died, a blocked request continues to wait.
         let has_died = incarnation != broken.owner.incarnation.0
@@ -165,17 +173,17 @@ impl Router {
     }
 
     /// Applies the replies that a connection has not delivered. Returns whether all frames were well-formed.
-    fn replay_journal(&mut self, peer: PeerIndex, broken: &Broken, mut frames: &[u8]) -> bool {
+    fn replay_journal(&mut self, peer: PeerIndex, broken: &mut Broken, mut frames: &[u8]) -> bool {
         while !frames.is_empty() {
             let Ok(Some((body, len))) = frame::split(frames) else { return false };
             let Some(reply) = frame::reply(body) else { return false };
             frames = &frames[len..];
-            if let Some(Notice::Lost(id)) = Notice::parse(&reply) {
-                if self.in_doubt(PendingId(id), broken).is_some() {
-                    self.abandon_doubt(PendingId(id), peer, REPLY_LOST);
-                }
-            } else if self.in_doubt(PendingId(reply.id), broken).is_some() {
-                self.apply_peer_answer(PendingId(reply.id), reply.answer);
+            let lost = if let Some(Notice::Lost(id)) = Notice::parse(&reply) { Some(id) } else { None };
+            let id = broken.aliases.resolve(lost.unwrap_or(reply.id));
+            match id.filter(|id| self.in_doubt(*id, broken).is_some()) {
+                Some(id) if lost.is_some() => self.abandon_doubt(id, peer, REPLY_LOST),
+                Some(id) => self.apply_peer_answer(id, reply.answer),
+                None => {}
             }
         }
         true

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringfort_cluster::lease::BootTime;
 use ringfort_protocol::Resp;
 
-use super::{Links, control::Notice, frame, link::Disconnect};
+use super::{Links, RunReply, control::Notice, frame, link::Disconnect, run::Aliases};
 use crate::{
     commands::{CommandError, Flags, Run},
     router::{
@@ -71,18 +71,47 @@ impl Router {
         }
     }
 
-    /// Handles a reply frame from a peer.
-    pub fn handle_peer_reply(&mut self, peer: PeerIndex, reply: frame::PeerReply<'_>) {
+    /// Handles a reply frame from a peer. If it returns the reply, the caller must pass that to the client's session.
+    #[inline]
+    #[must_use]
+    pub fn handle_peer_reply<'a>(
+        &mut self,
+        peer: PeerIndex,
+        reply: frame::PeerReply<'a>,
+    ) -> Option<RunReply<'a>> {
         if reply.is_farewell() {
-            return self.handle_farewell(peer);
+            self.handle_farewell(peer);
+            return None;
         }
         if self.links[peer].handle_frame(&reply) {
             self.renew_link(peer);
         }
+        let finished = match reply.answer {
+            frame::Answer::Reply { bytes, .. } => self.finish_in_run(peer, reply.id, bytes.len()),
+            frame::Answer::NotPrimary(_) | frame::Answer::Waits { .. } => None,
+        };
+        match (finished, reply.answer) {
+            (Some(request), frame::Answer::Reply { written, bytes }) => {
+                if self.links[peer].has_peer_left() {
+                    self.close_departed_links();
+                }
+                Some(RunReply { conn: request.conn, reply_slot: request.reply_slot, bytes, written })
+            }
+            (_, answer) => {
+                self.handle_other_reply(peer, frame::PeerReply { id: reply.id, answer });
+                None
+            }
+        }
+    }
+
+    /// Handles a notice, or the answer to a request that is pending or has to become so.
+    #[inline(never)]
+    fn handle_other_reply(&mut self, peer: PeerIndex, reply: frame::PeerReply<'_>) {
         if let Some(notice) = Notice::parse(&reply) {
             return self.handle_link_notice(peer, notice);
         }
-        let id = PendingId(reply.id);
+        self.split_off(peer, reply.id);
+        let Some(id) = self.links[peer].run_mut().aliases_mut().resolve(reply.id) else { return };
         let state = self.pending.get(id).map(|pending| pending.state());
         if !matches!(state, Some(State::Sent(sent)) if sent.peer == peer) {
             return;
@@ -175,13 +204,15 @@ impl Router {
     /// Handles the end of the connection to a peer. Requests that were not sent are routed again. Writes that were sent
     /// are [in doubt](super::doubt), unless the peer runs an earlier release.
     pub fn handle_link_down(&mut self, peer: PeerIndex) {
+        self.split_run(peer);
+        let aliases = std::mem::take(self.links[peer].run_mut().aliases_mut());
         let Disconnect { sent_end, permitted_end, broken } = self.links[peer].handle_down(self.now.instant());
         let (sent, unsent): (Vec<_>, Vec<_>) = self.sent_to(peer).into_iter().partition(|(id, sent)| {
             sent.at < if self.is_repeatable_request(*id) { sent_end } else { permitted_end }
         });
         unsent.into_iter().for_each(|(id, _)| self.hold(id));
         if let Some(broken) = broken {
-            self.begin_doubt(peer, broken, &sent);
+            self.begin_doubt(peer, broken.with_aliases(aliases), &sent);
         }
         for (id, _) in sent {
             if let Some(&State::Sent(sent)) = self.pending.get(id).map(|pending| pending.state())
@@ -197,6 +228,8 @@ impl Router {
 
     /// The peer is about to stop, and runs none of its unanswered requests. They are routed again, including writes.
     fn handle_farewell(&mut self, peer: PeerIndex) {
+        self.split_run(peer);
+        *self.links[peer].run_mut().aliases_mut() = Aliases::default();
         self.links[peer].handle_farewell();
         for (id, _) in self.sent_to(peer) {
             self.hold(id);
@@ -247,7 +280,7 @@ impl Router {
     }
 
     #[inline]
-    fn renew_link_if_due(&mut self, peer: PeerIndex) {
+    pub(super) fn renew_link_if_due(&mut self, peer: PeerIndex) {
         if self.links[peer].is_renewal_due(self.now.instant()) {
             self.renew_link(peer);
         }

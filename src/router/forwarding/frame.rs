@@ -110,6 +110,7 @@ pub enum Answer<'a> {
 }
 
 /// Appends a request.
+#[inline]
 pub fn put_request(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     put_frame(out, |out| {
         put_request_header(out, request);
@@ -121,7 +122,10 @@ pub fn put_request(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
 pub fn put_request_for(out: &mut Vec<u8>, request: &PeerRequest<'_>, args: Args<'_>) {
     put_frame(out, |out| {
         put_request_header(out, request);
-        encode_command(out, args.iter());
+        match args.encoding() {
+            Some(command) => out.extend_from_slice(command),
+            None => encode_command(out, args.iter()),
+        }
     });
 }
 
@@ -146,6 +150,7 @@ pub(super) fn put_internal(out: &mut Vec<u8>, id: u32, version: Version, resp: R
     put_request(out, &request);
 }
 
+#[inline]
 fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     out.extend_from_slice(&request.id.to_le_bytes());
     out.extend_from_slice(&request.version.0.to_le_bytes());
@@ -167,6 +172,7 @@ fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
 }
 
 /// Appends a frame whose body `put` writes.
+#[inline]
 fn put_frame(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -176,6 +182,7 @@ fn put_frame(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Parses the body of a request frame; `None` if it is malformed.
+#[inline]
 pub fn request(body: &[u8]) -> Option<PeerRequest<'_>> {
     let (id, rest) = body.split_first_chunk()?;
     let (version, rest) = rest.split_first_chunk()?;
@@ -221,10 +228,12 @@ const TOO_LONG: &[u8] =
     b"-ERR the reply is too long to be sent from node to node; ask the node that owns the key\r\n";
 
 /// Appends a reply frame.
+#[inline]
 pub fn put_reply(out: &mut Vec<u8>, reply: &PeerReply<'_>) {
     put_frame(out, |out| put_reply_body(out, reply));
 }
 
+#[inline]
 fn put_reply_body(out: &mut Vec<u8>, reply: &PeerReply<'_>) {
     let id = if matches!(reply.answer, Answer::Waits { .. }) { WAITING } else { reply.id };
     out.extend_from_slice(&id.to_le_bytes());
@@ -264,6 +273,7 @@ impl PeerReply<'_> {
 }
 
 /// Parses the body of a reply frame; `None` if it is malformed.
+#[inline]
 pub fn reply(body: &[u8]) -> Option<PeerReply<'_>> {
     let (id, rest) = body.split_first_chunk()?;
     let id = u32::from_le_bytes(*id);
@@ -292,6 +302,7 @@ pub fn reply(body: &[u8]) -> Option<PeerReply<'_>> {
 
 /// Returns the body and the total length of the first frame; `None` if the frame is incomplete. Fails if its length is
 /// above [`FRAME_LIMIT`].
+#[inline]
 pub fn split(input: &[u8]) -> Result<Option<(&[u8], usize)>, FrameTooLong> {
     let Some((head, rest)) = input.split_first_chunk::<4>() else { return Ok(None) };
     let len = u32::from_le_bytes(*head) as usize;

@@ -10,6 +10,7 @@ use super::{
     doubt::Broken,
     frame,
     outbound::{Outbound, PERMIT_EXPIRY},
+    run::{Run, RunRequest},
 };
 use crate::runtime::outgoing::Outgoing;
 
@@ -78,6 +79,8 @@ pub struct PeerLink {
     unanswered: usize,
     /// The send queue.
     out: Outgoing,
+    /// The unanswered requests that are not in the pending table.
+    run: Run,
     /// Bytes that were written to the current connection.
     sent: u64,
     /// The permit and the acknowledgements of the current connection.
@@ -105,6 +108,7 @@ impl PeerLink {
             state: LinkState::Down,
             unanswered: 0,
             out: Outgoing::default(),
+            run: Run::default(),
             sent: 0,
             outbound: None,
             broken: Vec::new(),
@@ -174,9 +178,24 @@ impl PeerLink {
         self.heard_at.is_some_and(|heard_at| now >= heard_at + PERMIT_EXPIRY)
     }
 
-    /// Bytes that are allocated for the send queue.
+    /// Bytes that are allocated for the send queue and the run.
     pub(super) fn allocated(&self) -> usize {
-        self.out.capacity()
+        self.out.capacity() + self.run.allocated()
+    }
+
+    #[inline]
+    pub(super) fn run(&self) -> &Run {
+        &self.run
+    }
+
+    #[inline]
+    pub(super) fn run_mut(&mut self) -> &mut Run {
+        &mut self.run
+    }
+
+    /// The unanswered requests that are not in the pending table.
+    pub(in crate::router) fn requests_in_run(&self) -> impl Iterator<Item = &RunRequest> {
+        self.run.requests()
     }
 
     /// The send queue.
@@ -272,7 +291,8 @@ impl PeerLink {
 // The send queue.
 impl PeerLink {
     /// The position in the stream where the next frame will begin.
-    fn end(&self) -> u64 {
+    #[inline]
+    pub(super) fn end(&self) -> u64 {
         self.sent + self.out.len() as u64
     }
 
@@ -283,6 +303,17 @@ impl PeerLink {
         let at = self.end();
         frame::put_request_for(self.out.tail(), header, args);
         at
+    }
+
+    /// Queues a request, and adds it to the run.
+    #[inline]
+    pub(super) fn put_in_run(&mut self, request: RunRequest, frame: &frame::PeerRequest<'_>) {
+        debug_assert!(self.is_connected() && (request.at, frame.id) == (self.end(), self.run.next_id()));
+        let out = self.out.tail();
+        let start = out.len();
+        frame::put_request(out, frame);
+        self.run.push(request, &out[start..]);
+        self.count_request();
     }
 
     /// Queues an internal command that refers to request `id`.

@@ -24,6 +24,8 @@
 //! | [`links`] | caller | [`Links`]: all links of an event loop |
 //! | [`link`](mod@link) | caller | [`PeerLink`]: the state and the send queue of one link |
 //! | [`outbound`] | caller | permit deadlines and acknowledgements of one connection |
+//! | [`run`] | caller | the requests that a link carries without entries in the pending table |
+//! | [`splice`] | caller | the fast path: sending requests in runs, and splitting them off |
 //! | [`forward`] | caller | sending requests, and handling replies and link failures |
 //! | [`doubt`] | caller | requests whose connection broke before their replies arrived |
 //! | [`callers`] | owner | [`Callers`]: the connections from peers |
@@ -49,7 +51,9 @@ mod outbound;
 mod permit;
 mod pubsub;
 mod remote_clients;
+mod run;
 mod serve;
+mod splice;
 
 #[cfg(test)]
 pub(super) use self::control::Notice;
@@ -58,10 +62,12 @@ pub(super) use self::{
     doubt::Doubt,
     journal::Journals,
     permit::{Fence, Permit},
+    run::RunRequest,
 };
 pub use self::{
     control::reports_stalled,
     flush::{Flush, Publisher},
     link::PeerLink,
     links::Links,
+    splice::RunReply,
 };

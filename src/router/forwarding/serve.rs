@@ -83,7 +83,7 @@ impl Router {
         let written = self.execute_short(conn, seen, request.db, request.silent, &mut reply);
         let was_run = written.is_some();
         if let Some(written) = written {
-            self.node.stats.served_for_peers.add(1);
+            self.meter.served_for_peers += 1;
             reply.flatten();
             if let Some(need) = seen.command.and_then(|command| self.need_of(command, &written, false)) {
                 self.hold_reply(ReplyTo::Peer { conn, id: request.id }, reply.bytes.clone(), written, need);

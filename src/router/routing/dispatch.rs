@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use ringfort_cluster::lease::BootTime;
+use smallvec::smallvec;
 
 use super::{
     arrival::Arrival,
-    pending::{Pending, PendingId, State},
+    pending::{Pending, PendingId, Sent, State},
     reply::Answer,
 };
 use crate::{
     clients::PortKind,
     commands::Reply,
-    router::{OwnedRequest, Place, ReplyTo, Request, Router, execution::Executed},
+    router::{
+        OwnedRequest, PeerIndex, Place, ReplyTo, Request, Router, execution::Executed, forwarding::RunRequest,
+    },
     store::Key,
 };
 
@@ -58,6 +61,22 @@ impl Router {
             pending.order_with(conn, shards);
         }
         self.pending.insert(pending)
+    }
+
+    /// Adds a request to the table that was sent to `peer` in the run of its link.
+    pub(in crate::router) fn add_sent(
+        &mut self,
+        sent: &RunRequest,
+        request: OwnedRequest,
+        peer: PeerIndex,
+    ) -> PendingId {
+        let reply_to = ReplyTo::Client { conn: sent.conn, reply_slot: sent.reply_slot };
+        let mut pending =
+            Pending::new(reply_to, Arc::new(request), Arrival::new(sent.sequence, sent.arrived), None);
+        pending.order_with(sent.conn, smallvec![sent.shard]);
+        let id = self.pending.insert(pending);
+        self.set_state(id, State::Sent(Sent { peer, at: sent.at, waits: false }));
+        id
     }
 
     /// Runs, forwards, splits, redirects or holds a pending request, as `place` requires.
@@ -111,10 +130,5 @@ impl Router {
             self.links[sent.peer].count_request();
         }
         self.pending.set_state(id, state)
-    }
-
-    /// Whether peers have yet to answer forwarded requests, or to acknowledge writes for which output is held.
-    pub fn awaits_peers(&self) -> bool {
-        self.pending.has_sent() || self.awaits_acks()
     }
 }

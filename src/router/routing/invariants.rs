@@ -26,6 +26,15 @@ impl Router {
                 _ => {}
             }
         }
+        for (link, unanswered) in self.links.iter().zip(&mut unanswered) {
+            for request in link.requests_in_run() {
+                *unanswered += 1;
+                assert!(link.is_connected(), "a run is on a dropped link");
+                assert!(self.pending.has_request_for(request.conn, request.shard), "a run may be overtaken");
+            }
+        }
+        let is_idle = self.pending.iter().next().is_none() && unanswered.iter().all(|count| *count == 0);
+        assert!(!is_idle || self.pending.order().is_empty());
         assert!(self.links.iter().map(|link| link.unanswered()).eq(unanswered));
     }
 }

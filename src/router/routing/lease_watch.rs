@@ -59,6 +59,7 @@ impl Router {
         if !self.is_cut_off() {
             return;
         }
+        self.split_all_runs();
         for (_, pending) in self.pending.iter() {
             // No reply is due for a request that is blocked at the peer.
             if let State::Sent(sent) = pending.state()

@@ -2,7 +2,8 @@
 //!
 //! [`Routes`] maps each shard to the node that serves it, which gives a request its [`Place`]. A request that cannot be
 //! answered at once enters the [`Table`] of its event loop. It stays there while it is forwarded, held or blocked, or
-//! while it runs as a *task*: an async function that sends further requests, its *steps*.
+//! while it runs as a *task*: an async function that sends further requests, its *steps*. Simple forwarded requests enter
+//! it only if something goes wrong: see [`forwarding`](super::forwarding).
 //!
 //! # Invariants
 //!

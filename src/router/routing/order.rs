@@ -3,7 +3,7 @@
 //! While a request is at a peer or held, a later one for the same shard follows it on the same link, or is held behind it.
 //! So it is enough to know, for each connection and shard, how many requests are in flight and where they are.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, hash_map::Entry};
 
 use ringfort_cluster::ShardId;
 use rustc_hash::FxBuildHasher;
@@ -47,6 +47,7 @@ impl Order {
     }
 
     /// Whether a connection has a request in flight for a shard.
+    #[inline]
     pub(super) fn contains(&self, conn: ConnKey, shard: ShardId) -> bool {
         self.0.contains_key(&(conn, shard))
     }
@@ -64,15 +65,30 @@ impl Order {
         }
     }
 
+    /// Counts a request that is sent to `peer`, unless it would overtake an earlier one. Returns whether it is the only
+    /// request of its connection for the shard.
+    #[inline]
+    pub(super) fn try_enter_link(&mut self, conn: ConnKey, shard: ShardId, peer: PeerIndex) -> Option<bool> {
+        let location = Location::Link(peer);
+        let entry = self.0.entry((conn, shard)).or_insert(InFlight { dispatched: 0, location, held: 0 });
+        if entry.held > 0 || entry.location != location {
+            return None;
+        }
+        entry.dispatched += 1;
+        Some(entry.dispatched == 1)
+    }
+
     /// Reverts [`Order::enter`].
+    #[inline]
     pub(super) fn leave(&mut self, conn: ConnKey, shards: &[ShardId], location: Location) {
         for shard in shards {
             debug_assert!(self.contains(conn, *shard), "a request leaves the order twice");
-            let Some(entry) = self.0.get_mut(&(conn, *shard)) else { continue };
+            let Entry::Occupied(mut occupied) = self.0.entry((conn, *shard)) else { continue };
+            let entry = occupied.get_mut();
             let count = if location == Location::Held { &mut entry.held } else { &mut entry.dispatched };
             *count = count.saturating_sub(1);
             if entry.dispatched == 0 && entry.held == 0 {
-                self.0.remove(&(conn, *shard));
+                occupied.remove();
             }
         }
     }

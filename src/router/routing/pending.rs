@@ -241,7 +241,6 @@ pub(in crate::router) struct Table {
     /// The requests in [`State::Held`], by sequence number.
     held: BTreeMap<u64, PendingId>,
     held_bytes: usize,
-    sent: usize,
     tasks: usize,
     blocked: usize,
     blocked_bytes: usize,
@@ -322,13 +321,12 @@ impl Table {
         let Some(pending) = self.requests.get_mut(id.0 as usize) else { return state };
         let previous = mem::replace(&mut pending.state, state);
         match &pending.state {
-            State::Dispatching | State::InDoubt(_) | State::Gated => {}
+            State::Dispatching | State::Sent(_) | State::InDoubt(_) | State::Gated => {}
             State::Held => {
                 let other = self.held.insert(pending.arrival.sequence(), id);
                 assert!(other.is_none(), "two requests have the same place in the order");
                 self.held_bytes += pending.bytes;
             }
-            State::Sent(_) => self.sent += 1,
             State::Blocked(waiter) => {
                 self.blocked += 1;
                 self.blocked_bytes += waiter.bytes();
@@ -346,12 +344,11 @@ impl Table {
     fn leave_state(&mut self, id: PendingId) {
         let Some(pending) = self.requests.get(id.0 as usize) else { return };
         match &pending.state {
-            State::Dispatching | State::InDoubt(_) | State::Gated => {}
+            State::Dispatching | State::Sent(_) | State::InDoubt(_) | State::Gated => {}
             State::Held => {
                 self.held.remove(&pending.arrival.sequence());
                 self.held_bytes -= pending.bytes;
             }
-            State::Sent(_) => self.sent -= 1,
             State::Blocked(waiter) => {
                 self.blocked -= 1;
                 self.blocked_bytes -= waiter.bytes();
@@ -372,11 +369,6 @@ impl Table {
     /// Bytes of the arguments of the held requests.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
-    }
-
-    /// Whether any request is in [`State::Sent`].
-    pub(super) fn has_sent(&self) -> bool {
-        self.sent > 0
     }
 
     pub(super) fn task_count(&self) -> usize {
@@ -411,8 +403,29 @@ impl Table {
     }
 
     /// Whether a connection has a request in flight for a shard.
+    #[inline]
     pub(in crate::router) fn has_request_for(&self, conn: ConnKey, shard: ShardId) -> bool {
         self.order.contains(conn, shard)
+    }
+
+    /// Orders a request that travels in the run of a link, unless it would overtake an earlier one. Returns its sequence
+    /// number, and whether it is [independent](Table::is_independent).
+    #[inline]
+    pub(in crate::router) fn enter_run(
+        &mut self,
+        conn: ConnKey,
+        shard: ShardId,
+        peer: PeerIndex,
+    ) -> Option<(u64, bool)> {
+        let is_independent = self.order.try_enter_link(conn, shard, peer)?;
+        self.last_sequence += 1;
+        Some((self.last_sequence, is_independent))
+    }
+
+    /// Reverts [`Table::enter_run`].
+    #[inline]
+    pub(in crate::router) fn leave_run(&mut self, conn: ConnKey, shard: ShardId, peer: PeerIndex) {
+        self.order.leave(conn, &[shard], Location::Link(peer));
     }
 
     /// Whether a request is a command on data whose connection has nothing else in flight for its shards. The owner sees
@@ -603,7 +616,6 @@ impl Table {
             assert_eq!(reply_to(id), Some(expected), "a reply would go to another request");
         }
         assert!(self.deadlines.iter().all(|(_, id)| self.get(*id).is_some()));
-        assert!(!self.requests.is_empty() || self.order.is_empty());
     }
 
     /// The number of requests and index entries, by which tests detect leaks.

@@ -103,7 +103,8 @@ impl Routes {
     }
 
     /// Whether a new slot rule is being introduced, so that keys may change their slots soon.
-    pub(super) fn has_next_slot_rule(&self) -> bool {
+    #[inline]
+    pub(in crate::router) fn has_next_slot_rule(&self) -> bool {
         self.has_next_slot_rule
     }
 
@@ -112,6 +113,7 @@ impl Routes {
         self.slot_rule_since
     }
 
+    #[inline]
     fn of_shard(&self, shard: ShardId) -> Route {
         self.shards[usize::from(shard.0)]
     }
@@ -202,6 +204,7 @@ impl Router {
     /// Applies a change of the slot rules, if there is one.
     pub(in crate::router) fn reload_slot_rules(&mut self) {
         if self.routes.refresh_slot_rules(&self.node.store) {
+            self.split_all_runs();
             self.pending.handle_slot_rules(&self.node.store);
         }
     }
@@ -213,11 +216,13 @@ impl Router {
     }
 
     /// Whether this node is the primary of a shard, according to the topology.
+    #[inline]
     pub(in crate::router) fn is_here(&self, shard: ShardId) -> bool {
         self.routes.of_shard(shard) == Route::Here
     }
 
     /// The route of a slot.
+    #[inline]
     pub(in crate::router) fn route(&self, slot: u16) -> Route {
         self.routes.of_shard(self.node.store.shard_of(slot))
     }

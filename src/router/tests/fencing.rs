@@ -7,7 +7,7 @@ const CONN: u64 = 100;
 
 impl Cluster {
     /// Takes the frames that node 0 has queued for node 1 as sent, without delivering them.
-    fn intercept(&mut self) -> Vec<u8> {
+    pub(super) fn intercept(&mut self) -> Vec<u8> {
         let queue = self.link(0, 1).1;
         let bytes = queue.out_mut().to_vec();
         queue.send(|bytes| Ok(bytes.len()));
@@ -15,19 +15,19 @@ impl Cluster {
     }
 
     /// Delivers frames to node 1, and drops its replies.
-    fn deliver_late(&mut self, mut frames: Vec<u8>) {
+    pub(super) fn deliver_late(&mut self, mut frames: Vec<u8>) {
         self.routers[1].begin_turn();
         assert!(self.routers[1].handle_peer_requests(CONN, &mut frames, &mut Vec::new()));
         self.routers[1].take_peer_completions();
     }
 
     /// Node 0 finds its link to node 1 broken. Node 1 notices nothing.
-    fn cut(&mut self) {
+    pub(super) fn cut(&mut self) {
         let peer = self.link(0, 1).0;
         self.routers[0].handle_link_down(peer);
     }
 
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         let peer = self.link(0, 1).0;
         self.routers[0].handle_link_up(peer);
         self.settle();

@@ -4,6 +4,7 @@ mod compat;
 mod eviction;
 mod fencing;
 mod locking;
+mod runs;
 mod scripts;
 mod slot_rule;
 mod streams;
@@ -259,7 +260,11 @@ impl Cluster {
         let to = &mut self.routers[conn as usize - 100];
         let peer = to.links.iter().position(|peer| peer.node() == id(from)).unwrap() as u16;
         while let Some((body, len)) = frame::split(frames).unwrap() {
-            to.handle_peer_reply(peer, frame::reply(body).unwrap());
+            if let Some(reply) = to.handle_peer_reply(peer, frame::reply(body).unwrap()) {
+                let session = &mut self.sessions[reply.conn as usize - 1];
+                session.splice(reply, to);
+                session.release(to);
+            }
             frames = &frames[len..];
         }
     }

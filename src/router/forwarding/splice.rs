@@ -1,0 +1,159 @@
+//! The fast path of forwarding: sends a client's own bytes in the [run](super::run) of a link, and hands the reply to the
+//! client's session without parsing or storing it.
+//!
+//! A request of a run keeps its place in the order of its connection like any other. It is *split off* into the pending
+//! table, and handled as if it had been there from the start, when:
+//!
+//! - the peer returns it, or its reply is large;
+//! - the link breaks, or the peer stops;
+//! - the slot rule changes, or this node is cut off;
+//! - it has waited for [`RUN_TIMEOUT`].
+//!
+//! The frames are the usual ones, so the peer cannot tell the difference.
+
+use std::time::Duration;
+
+use super::{frame, run::RunRequest};
+use crate::{
+    commands::{self, reply::SHARE_FROM},
+    router::{
+        Completion, ConnKey, LogPositions, OwnedRequest, PeerIndex, ReplySlot, Request, Router, TraceLevel,
+        routing::Route,
+    },
+    store::Key,
+    telemetry::commandlog::Kind,
+};
+
+/// Longer commands do not travel in runs, because the pending table can keep them without a copy.
+const RUN_COMMAND_LIMIT: usize = 16 << 10;
+
+/// After this time a request leaves its run, so that the run can free the frames that follow it.
+const RUN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The reply to a request of a run. It borrows the link's input.
+#[derive(Debug)]
+pub struct RunReply<'a> {
+    /// The client's connection.
+    pub conn: ConnKey,
+    /// The place of the reply in its output.
+    pub reply_slot: ReplySlot,
+    /// The reply in RESP.
+    pub bytes: &'a [u8],
+    /// The log positions of the request's writes.
+    pub written: LogPositions,
+}
+
+impl From<RunReply<'_>> for Completion {
+    fn from(reply: RunReply<'_>) -> Self {
+        Self::new(reply.conn, reply.reply_slot, reply.bytes.to_vec(), reply.written)
+    }
+}
+
+impl Router {
+    /// The peer that serves a key, if its link can take a command of `len` bytes in its run.
+    #[inline]
+    pub fn run_to_owner(&self, key: Key<'_>, len: usize) -> Option<PeerIndex> {
+        let Route::Peer(peer) = self.route(key.slot) else { return None };
+        let link = &self.links[peer];
+        let is_usable = link.is_connected() && !link.is_congested() && link.run().has_room();
+        (is_usable && len <= RUN_COMMAND_LIMIT && !self.routes.has_next_slot_rule()).then_some(peer)
+    }
+
+    /// Sends a data command with one key to the peer that [`Router::run_to_owner`] has returned. Returns `false`, and does
+    /// nothing, if the command could overtake an earlier request of its connection.
+    #[inline]
+    pub fn forward_in_run(
+        &mut self,
+        (conn, reply_slot): (ConnKey, ReplySlot),
+        request: &Request<'_>,
+        key: Key<'_>,
+        peer: PeerIndex,
+    ) -> bool {
+        let Some(command) = request.args.encoding() else { return false };
+        let shard = self.node.store.shard_of(key.slot);
+        let Some((sequence, is_independent)) = self.pending.enter_run(conn, shard, peer) else {
+            return false;
+        };
+        self.renew_link_if_due(peer);
+        let link = &mut self.links[peer];
+        let header = frame::PeerRequest {
+            id: link.run().next_id(),
+            version: self.routes.topology().version,
+            db: request.db,
+            resp: request.resp,
+            user: request.user,
+            silent: request.silent,
+            waits: None,
+            waited: false,
+            last_attempt: false,
+            is_independent,
+            trace: TraceLevel::Off,
+            command,
+        };
+        let (arrived, at) = (self.now.instant(), link.end());
+        link.put_in_run(RunRequest { conn, reply_slot, shard, sequence, arrived, at }, &header);
+        self.meter.forwarded += 1;
+        true
+    }
+
+    /// Removes the request with this id from the run of a link, if a reply of `len` bytes needs no further handling.
+    #[inline]
+    pub(super) fn finish_in_run(&mut self, peer: PeerIndex, id: u32, len: usize) -> Option<RunRequest> {
+        if len >= SHARE_FROM || self.settings.stands_out(Kind::LargeReply, len as u64) {
+            return None;
+        }
+        self.leave_run(peer, id)
+    }
+
+    #[inline]
+    fn leave_run(&mut self, peer: PeerIndex, id: u32) -> Option<RunRequest> {
+        let request = self.links[peer].run_mut().remove(id)?;
+        self.links[peer].count_reply();
+        self.pending.leave_run(request.conn, request.shard, peer);
+        Some(request)
+    }
+
+    /// Moves the request with this id from the run of a link to the pending table, if it is in the run.
+    pub(super) fn split_off(&mut self, peer: PeerIndex, id: u32) {
+        let Some((entry, bytes)) = self.links[peer].run().get(id) else { return };
+        let request = parse_request(bytes).expect("a run keeps the frames that this node has written");
+        self.leave_run(peer, id);
+        let pending = self.add_sent(&entry, request, peer);
+        self.links[peer].run_mut().add_alias(id, pending);
+    }
+
+    /// Moves all requests from the run of a link to the pending table.
+    pub(super) fn split_run(&mut self, peer: PeerIndex) {
+        while let Some((id, _)) = self.links[peer].run().oldest() {
+            self.split_off(peer, id);
+        }
+    }
+
+    /// Calls [`Router::split_run`] for all links.
+    pub(in crate::router) fn split_all_runs(&mut self) {
+        self.links.indices().for_each(|peer| self.split_run(peer));
+    }
+
+    /// Moves the requests that have waited for [`RUN_TIMEOUT`] to the pending table.
+    pub(in crate::router) fn split_old_runs(&mut self) {
+        for peer in self.links.indices() {
+            while let Some((id, oldest)) = self.links[peer].run().oldest()
+                && self.now.instant() >= oldest.arrived + RUN_TIMEOUT
+            {
+                self.split_off(peer, id);
+            }
+            self.links[peer].run_mut().shrink();
+        }
+    }
+}
+
+/// The request in a frame of a run.
+fn parse_request(bytes: &[u8]) -> Option<OwnedRequest> {
+    let frame::PeerRequest { db, resp, user, silent, command, .. } =
+        frame::request(frame::split(bytes).ok()??.0)?;
+    let mut spans = Vec::new();
+    let args = frame::parse_command(command, &mut spans)?;
+    Some(
+        Request { db, resp, user, silent, ..Request::internal(commands::find(args.at(0))?, args) }.to_owned(),
+    )
+}

@@ -1,0 +1,255 @@
+//! The part of a connection's output that cannot be sent yet, because it begins with a reply slot.
+//!
+//! The replies between the slots share one buffer, and so do the small replies that arrive before their turn. A pipeline
+//! through several nodes thus allocates a few times, and not for each command.
+
+use std::{collections::VecDeque, ops::Range};
+
+use ringfort_protocol::Resp;
+
+use super::footprint::Footprint;
+use crate::{
+    commands::{Command, Reply, reply::SHARE_FROM},
+    store::allocated,
+};
+
+/// The number of slots for which there is room at first, and once these are used: enough for a usual pipeline.
+const FIRST_SLOTS: usize = 2;
+const USUAL_SLOTS: usize = 32;
+
+/// The first capacity of the shared buffers, in bytes.
+const USUAL_BYTES: usize = 1 << 10;
+
+/// Early replies are copied into a shared buffer until it has this many bytes. It is emptied only as a whole.
+const EARLY_LIMIT: usize = 16 << 10;
+
+/// The request that a reply slot stands for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Awaited {
+    pub(super) command: &'static Command,
+    /// Nothing is sent in place of the reply.
+    pub(super) discard: bool,
+    /// The number of the batch in which the request came.
+    pub(super) batch: u32,
+    /// Bytes that the router holds for the request.
+    pub(super) request: usize,
+    pub(super) footprint: Option<Footprint>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    content: Content,
+    /// The end of the replies that precede it, counted like [`Waiting::start`].
+    at: usize,
+}
+
+#[derive(Debug)]
+enum Content {
+    Awaited(Awaited),
+    /// The reply is in [`Waiting::early`].
+    Early(Range<usize>),
+    Own(Vec<u8>),
+}
+
+/// The size of replies, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Size {
+    /// Their length, without large values.
+    pub(super) len: usize,
+    /// The length of their large values.
+    pub(super) shared: usize,
+}
+
+impl Size {
+    #[inline]
+    pub(super) fn of(reply: &Reply) -> Self {
+        Self { len: reply.bytes.len(), shared: reply.shared.iter().map(|(_, value)| value.len()).sum() }
+    }
+
+    #[inline]
+    pub(super) fn total(self) -> usize {
+        self.len + self.shared
+    }
+}
+
+/// Reply slots, and the replies that follow them. Between calls, the first slot is not filled.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    slots: VecDeque<Slot>,
+    /// The replies between the slots and after the last one. Its first `passed` bytes were passed on already.
+    between: Reply,
+    passed: usize,
+    /// Bytes that were cut off the front of `between`.
+    start: usize,
+    early: Vec<u8>,
+    /// The number of slots that refer to `early`.
+    early_slots: usize,
+    /// The length of the replies in filled slots, and the memory of those that have their own.
+    filled_len: usize,
+    own_capacity: usize,
+}
+
+impl Waiting {
+    /// Creates it without a slot. The caller must add one.
+    pub(super) fn new(resp: Resp) -> Self {
+        Self {
+            slots: VecDeque::with_capacity(FIRST_SLOTS),
+            between: Reply::new(resp),
+            passed: 0,
+            start: 0,
+            early: Vec::new(),
+            early_slots: 0,
+            filled_len: 0,
+            own_capacity: 0,
+        }
+    }
+
+    /// The number of slots, filled or not.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// The buffer to which the next reply is appended.
+    #[inline]
+    pub(super) fn tail_mut(&mut self) -> &mut Reply {
+        if self.between.bytes.capacity() == 0 {
+            self.between.bytes = Vec::with_capacity(USUAL_BYTES);
+        }
+        &mut self.between
+    }
+
+    #[inline]
+    pub(super) fn tail(&self) -> &Reply {
+        &self.between
+    }
+
+    /// Whether a reply follows the last slot.
+    #[inline]
+    pub(super) fn ends_with_reply(&self) -> bool {
+        self.slots.back().is_some_and(|last| last.at < self.end())
+    }
+
+    /// Appends a slot.
+    #[inline]
+    pub(super) fn push(&mut self, awaited: Awaited) {
+        if self.slots.len() == FIRST_SLOTS {
+            self.slots.reserve(USUAL_SLOTS - FIRST_SLOTS);
+        }
+        self.slots.push_back(Slot { content: Content::Awaited(awaited), at: self.end() });
+    }
+
+    /// The request of a slot, unless the slot is filled.
+    #[inline]
+    pub(super) fn awaited(&self, index: usize) -> Option<&Awaited> {
+        match &self.slots.get(index)?.content {
+            Content::Awaited(awaited) => Some(awaited),
+            Content::Early(_) | Content::Own(_) => None,
+        }
+    }
+
+    /// Fills a slot other than the first one.
+    pub(super) fn fill(&mut self, index: usize, reply: Vec<u8>) {
+        debug_assert!(index > 0 && self.awaited(index).is_some());
+        self.filled_len += reply.len();
+        self.own_capacity += allocated(reply.capacity());
+        self.slots[index].content = Content::Own(reply);
+    }
+
+    /// Like [`Waiting::fill`], for a borrowed reply.
+    #[inline]
+    pub(super) fn fill_with_copy(&mut self, index: usize, reply: &[u8]) {
+        debug_assert!(index > 0 && self.awaited(index).is_some());
+        let range = self.early.len()..self.early.len() + reply.len();
+        if range.end > EARLY_LIMIT {
+            return self.fill(index, reply.to_vec());
+        }
+        if self.early.capacity() == 0 {
+            self.early = Vec::with_capacity(USUAL_BYTES);
+        }
+        self.early.extend_from_slice(reply);
+        self.early_slots += 1;
+        self.filled_len += reply.len();
+        self.slots[index].content = Content::Early(range);
+    }
+
+    /// Removes the first slot, whose reply the caller has appended to `ready`, and moves all that follows there, up to the
+    /// next slot that is not filled. Returns the number of removed slots.
+    #[inline]
+    pub(super) fn pass_on(&mut self, ready: &mut Reply) -> usize {
+        let before = self.slots.len();
+        self.slots.pop_front();
+        loop {
+            let end = self.slots.front().map_or(self.end(), |next| next.at);
+            self.pass_replies(end - self.start, ready);
+            match self
+                .slots
+                .pop_front_if(|slot| !matches!(slot.content, Content::Awaited(_)))
+                .map(|slot| slot.content)
+            {
+                Some(Content::Early(range)) => {
+                    self.filled_len -= range.len();
+                    self.early_slots -= 1;
+                    ready.bytes.extend_from_slice(&self.early[range]);
+                }
+                Some(Content::Own(reply)) => {
+                    self.filled_len -= reply.len();
+                    self.own_capacity -= allocated(reply.capacity());
+                    ready.extend(reply);
+                }
+                Some(Content::Awaited(_)) | None => break,
+            }
+        }
+        if self.early_slots == 0 {
+            self.early.clear();
+        }
+        if self.passed >= SHARE_FROM && self.passed >= self.between.bytes.len() / 2 {
+            self.cut_off_passed();
+        }
+        before - self.slots.len()
+    }
+
+    /// Moves the bytes of `between` up to `end`, and their large values, to `ready`.
+    #[inline]
+    fn pass_replies(&mut self, end: usize, ready: &mut Reply) {
+        let (from, base) = (std::mem::replace(&mut self.passed, end), ready.bytes.len());
+        if from == end {
+            return;
+        }
+        ready.bytes.extend_from_slice(&self.between.bytes[from..end]);
+        if !self.between.shared.is_empty() {
+            // No reply begins with a large value, so one at `end` belongs to the reply before it.
+            let count = self.between.shared.partition_point(|(at, _)| *at <= end);
+            ready
+                .shared
+                .extend(self.between.shared.drain(..count).map(|(at, value)| (base + at - from, value)));
+        }
+    }
+
+    #[cold]
+    fn cut_off_passed(&mut self) {
+        let passed = std::mem::take(&mut self.passed);
+        self.between.bytes = self.between.bytes[passed..].to_vec();
+        self.between.shared.iter_mut().for_each(|(at, _)| *at -= passed);
+        self.start += passed;
+    }
+
+    /// The size of the replies that wait.
+    #[inline]
+    pub(super) fn size(&self) -> Size {
+        let between = Size::of(&self.between);
+        Size { len: between.len - self.passed + self.filled_len, ..between }
+    }
+
+    /// Bytes of memory that it holds, without large values.
+    pub(super) fn allocated(&self) -> usize {
+        let buffers =
+            [self.between.bytes.capacity(), self.early.capacity(), self.slots.capacity() * size_of::<Slot>()];
+        size_of::<Self>() + self.own_capacity + buffers.into_iter().map(allocated).sum::<usize>()
+    }
+
+    #[inline]
+    fn end(&self) -> usize {
+        self.start + self.between.bytes.len()
+    }
+}
