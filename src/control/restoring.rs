@@ -253,7 +253,9 @@ impl Restoring {
         let settings = node.config.load();
         let is_set = settings.given.contains(&WAIT) || topology.directives.0.contains_key(WAIT);
         self.saves_at_stop = !settings.save.is_empty();
-        self.stopped = stopped_nodes(topology);
+        // A node that has returned is still awaited until it has listed its snapshots, which may take a moment.
+        self.stopped.retain(|id| stays(topology, id));
+        self.stopped.extend(stopped_nodes(topology));
         self.wait = Duration::from_secs(settings.snapshot_wait.into());
         self.wait_after_stop = if self.saves_at_stop && !is_set { WAIT_AFTER_STOP } else { self.wait };
     }
@@ -490,6 +492,23 @@ mod tests {
         restoring.note(first, vec![own(&new, 1)]);
         topology.apply(&Change::Remove(second.node)).unwrap();
         assert_eq!(find(&restoring, &topology)[1], Source::Nothing, "the second node never comes back");
+    }
+
+    #[test]
+    fn a_stopped_node_that_returns_late_is_awaited_until_it_has_answered() {
+        let mut topology = topology();
+        topology.apply(&Change::Admit(info(2))).unwrap();
+        let (node, late) = (crate::node::testing::node(), info(2).member());
+        topology.shards[0].replicas.push(late.node);
+        let mut restoring = Restoring { stopped: [late.node].into(), ..Restoring::default() };
+        restoring.configure(&node, &topology);
+        restoring.wait_after_stop = WAIT_AFTER_STOP;
+        restoring.note(info(1).member(), Vec::new());
+        let waited = restoring.wait * 2;
+        assert_eq!(restoring.source(&topology, ShardId(0), None, waited), Source::Away(late.node));
+        restoring.note(late, vec![own(&manifest("1", &[(2, 0)]), 2)]);
+        let saved = Source::Node { on: late, snapshot: "1".into() };
+        assert_eq!(restoring.source(&topology, ShardId(0), None, waited), saved);
     }
 
     #[test]
