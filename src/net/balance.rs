@@ -19,7 +19,7 @@ use crate::clients::PortKind;
 /// Connections that may wait until their event loop takes them.
 const HANDOVERS_LIMIT: usize = 1_024;
 
-/// A loop keeps a connection if it has at most one part in this many more than another loop.
+/// A loop keeps a connection unless its load exceeds the lowest one by more than 1/`TOLERANCE`.
 const TOLERANCE: usize = 16;
 
 /// A connection on its way to an event loop.

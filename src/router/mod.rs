@@ -63,7 +63,9 @@ use self::{
 pub use self::{
     blocking::{WaitFor, WatermarkSet},
     execution::{BATCH_LIMIT, Batch, Executed, Seen, is_walk, workers},
-    forwarding::{Flush, Links, PeerLink, Publisher, RunReply, frame, frame::LogPositions, reports_stalled},
+    forwarding::{
+        Flush, ForwardedReply, Links, PeerLink, Publisher, frame, frame::LogPositions, reports_stalled,
+    },
     gate::{Need, ReplyRun},
     outbox::{Completion, Output, PeerCompletion, Stage, Wakeups},
     request::{ReplySlot, ReplyTo, Request},

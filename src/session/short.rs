@@ -10,7 +10,7 @@ use super::Session;
 use crate::{
     clients::{PortKind, Replies},
     commands::{Command, access, error::is_error},
-    router::{PeerIndex, ReplyRun, Router, RunReply, Seen},
+    router::{ForwardedReply, PeerIndex, ReplyRun, Router, Seen},
     store::Key,
 };
 
@@ -86,7 +86,7 @@ impl Session {
 
     /// Like [`Session::complete`], for the reply to a command that the short path has forwarded.
     #[inline]
-    pub fn splice(&mut self, reply: RunReply<'_>, router: &mut Router) {
+    pub fn splice(&mut self, reply: ForwardedReply<'_>, router: &mut Router) {
         if is_error(reply.bytes) || self.client.syncs_writes() {
             return self.complete(reply.into(), router);
         }

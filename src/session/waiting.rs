@@ -90,7 +90,7 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// Creates it without a slot. The caller must add one.
+    /// Creates an empty queue. The caller must add a slot.
     pub(super) fn new(resp: Resp) -> Self {
         Self {
             slots: VecDeque::with_capacity(FIRST_SLOTS),
@@ -173,8 +173,8 @@ impl Waiting {
         self.slots[index].content = Content::Early(range);
     }
 
-    /// Removes the first slot, whose reply the caller has appended to `ready`, and moves all that follows there, up to the
-    /// next slot that is not filled. Returns the number of removed slots.
+    /// Removes the first slot, whose reply the caller has appended to `ready`. Appends the following replies to `ready`,
+    /// up to the next slot that is not filled. Returns the number of removed slots.
     #[inline]
     pub(super) fn pass_on(&mut self, ready: &mut Reply) -> usize {
         let before = self.slots.len();

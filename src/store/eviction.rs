@@ -35,7 +35,8 @@ use crate::env::random::Dice;
 /// How many keys are chosen at a time, if the shard has enough to choose from.
 const CHOSEN: usize = 16;
 
-/// A shard with fewer keys than this gives half as many, because their memory stays unused until it gets new keys.
+/// Only half of [`CHOSEN`] keys are evicted at a time from a smaller shard, because freed blocks can be reused only by their
+/// own shard.
 const MANY_KEYS: u32 = 1_024;
 
 /// How many candidates the pool keeps, as in Redis.

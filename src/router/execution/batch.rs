@@ -124,7 +124,7 @@ impl Batch {
         }
     }
 
-    /// Parses the command at the start of `input`, and appends it. Returns its length and what it names, or `None` if there
+    /// Parses the command at the start of `input`, and appends it. Returns its length and its command, or `None` if there
     /// is no complete command.
     #[inline(always)]
     fn push(

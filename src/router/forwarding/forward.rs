@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringfort_cluster::lease::BootTime;
 use ringfort_protocol::Resp;
 
-use super::{Links, RunReply, control::Notice, frame, link::Disconnect, run::Aliases};
+use super::{ForwardedReply, Links, control::Notice, frame, link::Disconnect, run::Aliases};
 use crate::{
     commands::{CommandError, Flags, Run},
     router::{
@@ -78,7 +78,7 @@ impl Router {
         &mut self,
         peer: PeerIndex,
         reply: frame::PeerReply<'a>,
-    ) -> Option<RunReply<'a>> {
+    ) -> Option<ForwardedReply<'a>> {
         if reply.is_farewell() {
             self.handle_farewell(peer);
             return None;
@@ -95,7 +95,7 @@ impl Router {
                 if self.links[peer].has_peer_left() {
                     self.close_departed_links();
                 }
-                Some(RunReply { conn: request.conn, reply_slot: request.reply_slot, bytes, written })
+                Some(ForwardedReply { conn: request.conn, reply_slot: request.reply_slot, bytes, written })
             }
             (_, answer) => {
                 self.handle_other_reply(peer, frame::PeerReply { id: reply.id, answer });

@@ -69,5 +69,5 @@ pub use self::{
     flush::{Flush, Publisher},
     link::PeerLink,
     links::Links,
-    splice::RunReply,
+    splice::ForwardedReply,
 };

@@ -2,7 +2,7 @@
 //!
 //! Most forwarded requests are data commands with one key, and are answered within a round trip. For them, a link keeps one
 //! *run*: a queue with a copy of their frames, and the reply slot of each. Their ids are consecutive, so a reply finds its
-//! request by subtraction. Nothing is allocated for a request.
+//! request by subtraction. The queue reuses its memory.
 //!
 //! A run handles nothing but a plain reply. In any other case its requests are [split off](super::splice) into the pending
 //! table.
@@ -70,7 +70,7 @@ pub(super) struct Run {
 pub(super) struct Aliases(HashMap<u32, PendingId, FxBuildHasher>);
 
 impl Aliases {
-    /// The pending request that a final reply with this id answers.
+    /// The pending request that a reply with this id answers. A request of a run never blocks, so it has only one reply.
     pub(super) fn resolve(&mut self, id: u32) -> Option<PendingId> {
         if id & ID_BIT == 0 { Some(PendingId(id)) } else { self.0.remove(&id) }
     }

@@ -195,10 +195,7 @@ impl Router {
             // If the caller has a newer topology, this node is about to learn which node is the owner.
             Place::Peer(_) | Place::Several | Place::Wait => place = Place::Wait,
         }
-        let mut arrival = self.new_arrival(&view).aged(request.waits.unwrap_or(0));
-        if is_caller_ahead {
-            arrival = arrival.by(request.version);
-        }
+        let mut arrival = self.new_arrival(&view).aged(request.waits.unwrap_or(0)).by(request.version);
         if request.is_independent {
             arrival = arrival.independent();
         }

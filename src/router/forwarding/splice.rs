@@ -6,7 +6,8 @@
 //!
 //! - the peer returns it, or its reply is large;
 //! - the link breaks, or the peer stops;
-//! - the slot rule changes, or this node is cut off;
+//! - the slot rule changes, or the topology of a cluster that has had a slot rule;
+//! - this node is cut off;
 //! - it has waited for [`RUN_TIMEOUT`].
 //!
 //! The frames are the usual ones, so the peer cannot tell the difference.
@@ -32,7 +33,7 @@ const RUN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The reply to a request of a run. It borrows the link's input.
 #[derive(Debug)]
-pub struct RunReply<'a> {
+pub struct ForwardedReply<'a> {
     /// The client's connection.
     pub conn: ConnKey,
     /// The place of the reply in its output.
@@ -43,8 +44,8 @@ pub struct RunReply<'a> {
     pub written: LogPositions,
 }
 
-impl From<RunReply<'_>> for Completion {
-    fn from(reply: RunReply<'_>) -> Self {
+impl From<ForwardedReply<'_>> for Completion {
+    fn from(reply: ForwardedReply<'_>) -> Self {
         Self::new(reply.conn, reply.reply_slot, reply.bytes.to_vec(), reply.written)
     }
 }

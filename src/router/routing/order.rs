@@ -33,7 +33,7 @@ struct InFlight {
 pub(super) enum Location {
     /// On the link to this peer. Later requests may follow it on that link.
     Link(PeerIndex),
-    /// On several nodes, or in doubt. No request may follow it.
+    /// On several nodes, in doubt, or [sealed](Order::seal). No request may follow it.
     #[default]
     Barrier,
     /// Held on this node.
@@ -91,6 +91,11 @@ impl Order {
                 occupied.remove();
             }
         }
+    }
+
+    /// Lets no later request follow those that are on links now.
+    pub(super) fn seal(&mut self) {
+        self.0.values_mut().for_each(|entry| entry.location = Location::Barrier);
     }
 
     /// Whether a request for `shards` that goes to `place` could overtake one that was dispatched elsewhere.

@@ -439,6 +439,11 @@ impl Table {
                 .is_some_and(|conn| pending.shards.iter().all(|shard| !self.order.contains(conn, *shard)))
     }
 
+    /// See [`Order::seal`].
+    pub(super) fn seal_order(&mut self) {
+        self.order.seal();
+    }
+
     /// Preserves the order while keys change their slots. In addition to its original shards, each request is ordered for
     /// the shards that its keys have under the current and the next slot rule.
     pub(super) fn handle_slot_rules(&mut self, store: &Store) {

@@ -181,6 +181,12 @@ impl Router {
     /// Adopts the topology that the node has applied, and retries the held requests.
     pub fn handle_topology(&mut self) {
         if let Some(previous) = self.routes.adopt(self.node.topology.load_full()) {
+            if self.node.store.slot_rule_changes() > 0 {
+                // An owner returns the requests that were routed by an outdated slot rule, and runs those with the new
+                // version. These must not overtake.
+                self.split_all_runs();
+                self.pending.seal_order();
+            }
             self.update_routes();
             self.close_dead_links();
             self.drop_dead_callers(&previous);
@@ -206,6 +212,7 @@ impl Router {
         if self.routes.refresh_slot_rules(&self.node.store) {
             self.split_all_runs();
             self.pending.handle_slot_rules(&self.node.store);
+            self.pending.seal_order();
         }
     }
 

@@ -3,7 +3,7 @@
 use ringfort_cluster::{NextRule, ShardId, SlotRule, Version};
 use tokio::sync::oneshot;
 
-use super::*;
+use super::{waiting::set_role, *};
 use crate::router::scatter::slot_rule::InTheWay;
 
 const RULE: &str = "bull:{*}:";
@@ -16,6 +16,12 @@ fn rules(in_force: &str, next: Option<u64>) -> SlotRule {
 impl Cluster {
     /// Has some nodes apply a topology with these rules.
     fn apply(&mut self, nodes: &[usize], version: u64, slot_rule: &SlotRule) {
+        self.adopt(nodes, version, slot_rule);
+        self.retry();
+    }
+
+    /// Like [`Cluster::apply`], but passes no frames on.
+    fn adopt(&mut self, nodes: &[usize], version: u64, slot_rule: &SlotRule) {
         let count = self.routers.len();
         let owner = |shard: u16| Some(usize::from(shard) % count);
         let agreed = Topology { slot_rule: slot_rule.clone(), ..topology(count, version, owner) };
@@ -25,7 +31,6 @@ impl Cluster {
             router.node.topology.store(Arc::new(agreed.clone()));
             router.handle_topology();
         }
-        self.retry();
     }
 
     fn retry(&mut self) {
@@ -70,6 +75,36 @@ fn no_two_nodes_look_for_a_key_in_two_slots_while_the_rule_changes() {
     let owner = &cluster.routers[usize::from(shard.0) % 3].node;
     assert_eq!(owner.store.lock(shard).len(0), 20);
     assert_eq!(cluster.under_way(), 0);
+}
+
+#[test]
+fn a_request_that_is_returned_for_its_old_rule_is_not_overtaken() {
+    let mut cluster = Cluster::new(2);
+    let incr = format!("incr {}", key_of(1, 0));
+    cluster.apply(&[1], 2, &rules(RULE, None));
+    cluster.apply(&[1], 3, &rules("other:{*}:", None));
+    cluster.feed(0, &incr);
+    cluster.adopt(&[0], 3, &rules("other:{*}:", None));
+    cluster.feed(0, &incr);
+    cluster.settle();
+    cluster.retry();
+    assert_eq!((cluster.replies(0), cluster.under_way()), (":1 :2 ".into(), 0));
+}
+
+#[test]
+fn a_request_that_waits_at_its_owner_is_not_returned_for_earlier_rules() {
+    let mut cluster = Cluster::new(2);
+    let incr = format!("incr {}", key_of(1, 0));
+    cluster.apply(&[0, 1], 2, &rules(RULE, None));
+    cluster.apply(&[0, 1], 3, &rules("other:{*}:", None));
+    set_role(&cluster, 1, Role::Sealed);
+    cluster.feed(0, &incr);
+    cluster.settle();
+    cluster.feed(0, &incr);
+    set_role(&cluster, 1, Role::Primary);
+    cluster.retry();
+    cluster.retry();
+    assert_eq!((cluster.replies(0), cluster.under_way()), (":1 :2 ".into(), 0));
 }
 
 #[test]
