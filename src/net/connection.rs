@@ -572,7 +572,7 @@ pub(super) fn serve(
                 Event::Read(Ok(_), _) => this.ended.set(true),
                 Event::Read(Err(_), _) | Event::Writable(Err(_)) => break,
             }
-            // Whatever ends the connection while its input is queued raises the signal.
+            // If the connection ends while its input is queued, the signal wakes this task.
             if !this.is_queued() && this.is_over() {
                 break;
             }

@@ -31,8 +31,8 @@ pub(super) struct Meter {
     /// Bytes from and to clients since [`Router::publish_stats`].
     bytes_in: u64,
     bytes_out: u64,
-    /// Requests that the current batch has forwarded, and that it has served for a peer. An atomic addition for each
-    /// would wait until its bytes are written.
+    /// Requests that the current batch has forwarded, and that it has served for a peer. They are summed here because
+    /// an atomic addition per request would stall until the CPU has stored that request's bytes.
     pub(super) forwarded: u64,
     pub(super) served_for_peers: u64,
     /// Commands since [`Router::publish_stats`], each with its duration in nanoseconds.

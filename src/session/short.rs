@@ -1,6 +1,6 @@
-//! The short path: most commands are about the data of one key, and come when nothing is unusual.
+//! The short path: a fast path for data commands with one key.
 //!
-//! The general path ([`Session::command`]) checks for each command whether anything is unusual; here that is checked
+//! The general path ([`Session::command`]) checks the state of the session and the node per command; here it is checked
 //! once for many commands. Both paths have the same results: replies, effects, order, and all that is counted and
 //! logged. A command that the short path does not take has left no trace, and takes the general path.
 

@@ -79,7 +79,7 @@ pub struct Core {
     pub(super) waiting: Option<Box<Waiting>>,
     /// The estimate of what more memory would bring, shared by the node's shards.
     pub(super) outlook: Arc<MemoryEstimate>,
-    /// Whether anybody wants to know which keys change or are not found, shared by the node's shards.
+    /// Flags that enable the recording of changed keys and key misses. All shards of the node share them.
     pub feed: Arc<Feed>,
     /// Keys that have changed or were not found since this was last emptied.
     pub touched: RefCell<Vec<Touched>>,

@@ -88,7 +88,7 @@ impl Router {
         let mut gauge = self.gauge();
         if gauge.excess() > 0 {
             let has_evicted = self.evict_for_write();
-            // There was room for the write before the step already.
+            // Usage was within the ceiling before this eviction step, so it need not be read again.
             if has_evicted && !gauge.is_above_ceiling() {
                 return Room::Free;
             }

@@ -64,7 +64,7 @@ pub(super) struct Broken {
     relay_at: BootTime,
     /// Its requests, in the order in which they were sent.
     requests: Vec<PendingId>,
-    /// The ids under which those of its run were sent.
+    /// The ids with which the requests from the link's run were sent.
     aliases: Aliases,
 }
 

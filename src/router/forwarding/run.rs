@@ -54,7 +54,7 @@ struct Entry {
 /// The run of one link.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// In the order of their ids. The first one is never removed.
+    /// The requests, ordered by id. The first entry is never marked as removed.
     entries: VecDeque<Entry>,
     /// The counter in the id of the first entry.
     first: u32,

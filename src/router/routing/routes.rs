@@ -183,7 +183,7 @@ impl Router {
         if let Some(previous) = self.routes.adopt(self.node.topology.load_full()) {
             if self.node.store.slot_rule_changes() > 0 {
                 // An owner returns the requests that were routed by an outdated slot rule, and runs those with the new
-                // version. These must not overtake.
+                // version. The new requests must not overtake the returned ones.
                 self.split_all_runs();
                 self.pending.seal_order();
             }
