@@ -506,7 +506,7 @@ mod tests {
         let mut usage = Usage::default();
         output.measure(&mut usage);
         assert_eq!((usage.shared, usage.requests), (value.len(), 30));
-        assert!(usage.output > value.len() && usage.allocated < 2_000 && !output.has_room());
+        assert!(usage.output > value.len() && usage.allocated < 1_000 && !output.has_room());
         output.fill(reply_slot, b"+a\r\n".to_vec());
         assert!(output.has_room() && output.is_full());
         output.take_ready();

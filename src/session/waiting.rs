@@ -18,7 +18,7 @@ const FIRST_SLOTS: usize = 2;
 const USUAL_SLOTS: usize = 32;
 
 /// The first capacity of the shared buffers, in bytes.
-const USUAL_BYTES: usize = 1 << 10;
+const USUAL_BYTES: usize = 512;
 
 /// Early replies are copied into a shared buffer until it has this many bytes. It is emptied only as a whole.
 const EARLY_LIMIT: usize = 16 << 10;
