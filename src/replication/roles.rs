@@ -47,6 +47,8 @@ pub fn adopt_some(
         let leads = matches!(core.role, Role::Primary | Role::Sealed) && core.epoch == agreed.epoch;
         if leads {
             core.acks.lead(topology, agreed, now);
+            // A replica may leave the shard before its link has begun to follow it. Outlets are not in the topology.
+            core.log.retain_readers(|reader| agreed.replicas.contains(&reader.node) || !topology.is_alive(reader));
         } else {
             core.acks.resign();
         }
@@ -251,10 +253,59 @@ fn seal_one(shard: &mut Shard, epoch: Epoch) -> LogPosition {
 mod tests {
     use std::sync::atomic::Ordering;
 
-    use ringfort_cluster::Change;
+    use ringfort_cluster::{Change, Step};
 
     use super::*;
     use crate::{commands::digest::digest, node::testing, replication::apply::Applier};
+
+    /// A node that has taken shard 0 back from node 2, so that its log waits to be sent there.
+    fn primary_after_a_switch() -> (Node, Topology) {
+        let (node, mut topology) = (testing::node(), testing::topology());
+        let (me, other) = (node.member(), testing::info(2).member());
+        topology.apply(&Change::Admit(testing::info(2))).unwrap();
+        for step in [
+            Step::Place { replicas: vec![other.node], successor: None },
+            Step::JoinInSync(other),
+            Step::Switch { to: other, at: Offset(0) },
+            Step::Switch { to: me, at: Offset(0) },
+        ] {
+            testing::take_step(&mut topology, ShardId(0), step);
+            testing::adopt(&node, topology.clone());
+        }
+        (node, topology)
+    }
+
+    /// Logs a megabyte in shard 0 under a budget of one kilobyte. Returns whether the log keeps more than that.
+    fn overfills_log(node: &Node) -> bool {
+        node.store.set_log_budget(1 << 10);
+        let mut shard = node.store.lock(ShardId(0));
+        for _ in 0..100 {
+            shard.core.log_note([&[0; 10_000][..]].into_iter());
+            node.store.settle(&mut shard);
+        }
+        node.store.log_bytes() > 1 << 10
+    }
+
+    #[test]
+    fn a_log_is_not_kept_for_a_replica_that_has_left_the_shard() {
+        let (node, mut topology) = primary_after_a_switch();
+        assert!(overfills_log(&node));
+        testing::take_step(&mut topology, ShardId(0), Step::Place { replicas: Vec::new(), successor: None });
+        testing::adopt(&node, topology);
+        assert!(!overfills_log(&node));
+    }
+
+    #[test]
+    fn progress_on_other_shards_does_not_keep_a_log_beyond_its_budget() {
+        let (node, _) = primary_after_a_switch();
+        let link = node.store.throttles.open(testing::info(2).member(), node.store.shards(), u64::MAX >> 1, 0);
+        assert!(overfills_log(&node));
+        for _ in 0..30 {
+            link.note_progress(0);
+            node.store.trim_logs();
+        }
+        assert_eq!(node.store.log_bytes(), 0);
+    }
 
     #[test]
     fn a_process_that_draws_a_new_incarnation_keeps_what_it_was_primary_of() {

@@ -130,6 +130,11 @@ impl Log {
         self.readers.remove(reader);
     }
 
+    /// Keeps no more records for the readers that `keep` rejects.
+    pub fn retain_readers(&mut self, keep: impl Fn(Member) -> bool) {
+        self.readers.retain(keep);
+    }
+
     /// Keeps no more records for any reader: this node is no longer the primary.
     pub fn remove_readers(&mut self) {
         self.readers = Readers::default();

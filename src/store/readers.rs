@@ -54,6 +54,10 @@ impl Readers {
         self.0.retain(|reader| reader.member != member);
     }
 
+    pub(super) fn retain(&mut self, keep: impl Fn(Member) -> bool) {
+        self.0.retain(|reader| keep(reader.member));
+    }
+
     /// Drops the readers that lag for too long behind the `end` of the log, except for those that are `progressing`.
     pub(super) fn drop_slow(&mut self, end: u64, is_stalled: bool, progressing: &[Member]) {
         self.0.retain(|reader| {

@@ -252,6 +252,11 @@ impl Core {
         self.meters.retain(|meter| meter.throttle.replica != replica);
     }
 
+    /// Whether the shard counts for the throttle of this replica.
+    pub(super) fn has_throttle(&self, replica: Member) -> bool {
+        self.meters.iter().any(|meter| meter.throttle.replica == replica)
+    }
+
     /// Frees the shard from all throttles.
     pub fn detach_throttles(&mut self) {
         self.meters.clear();
