@@ -5,6 +5,9 @@
 //! has the log, in the zone that has the fewest voters. A voter that is gone keeps its place until another node can
 //! take it: a council of two would be no better than one of three with one gone, and a voter that comes back votes at
 //! once. For the same reason a draining voter keeps its place while its successor gets the log.
+//!
+//! Nodes often join zone by zone. So while all voters live, a zone with at least two voters more than another hands one place
+//! over to it. Otherwise the loss of one zone could take the majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,9 +76,34 @@ pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> 
     {
         chosen.remove(&newcomer);
     }
+    if chosen == *standing.voters
+        && let Some((from, to)) = spread_over_zones(topology, standing)
+    {
+        chosen.remove(&from);
+        chosen.insert(to);
+    }
     // A change to a council without a living majority could be neither completed nor undone.
     let alive = chosen.iter().filter(|id| topology.alive(id).is_some()).count();
     if 2 * alive > chosen.len() { chosen } else { standing.voters.clone() }
+}
+
+/// A voter and the node that should take its place, if that spreads the voters more evenly over the zones.
+fn spread_over_zones(topology: &Topology, standing: &Standing<'_>) -> Option<(NodeId, NodeId)> {
+    let is_steady = |node: &&Node| node.state == NodeState::Alive && !node.draining && !node.leaving;
+    let voters: Vec<&Node> =
+        standing.voters.iter().map(|id| topology.nodes.get(id).filter(is_steady)).collect::<Option<_>>()?;
+    // The voters in the zone of a node. Nodes without a zone may be anywhere, so they neither give a place nor take one.
+    let crowd = |node: &Node| {
+        let zone = &node.info.zone;
+        (!zone.is_empty())
+            .then(|| (voters.iter().filter(|voter| voter.info.zone == *zone).count(), node.info.id))
+    };
+    let followers = voters.iter().filter(|node| node.info.id != standing.leader);
+    let (most, from) = followers.filter_map(|node| crowd(node)).max()?;
+    let is_ready =
+        |node: &&Node| !standing.voters.contains(&node.info.id) && (standing.has_log)(&node.info.id);
+    let (fewest, to) = topology.nodes.values().filter(is_steady).filter(is_ready).filter_map(crowd).min()?;
+    (most >= fewest + 2).then_some((from, to))
 }
 
 #[cfg(test)]
@@ -180,6 +208,17 @@ mod tests {
         let topology = topology(&["a", "a", "a", "b", "b", "c"]);
         assert_eq!(chosen(&topology, &[1], &[2, 3]).len(), 3);
         assert_eq!(chosen(&topology, &[1], &[2, 3]), ids(&[1, 4, 6]));
+    }
+
+    #[test]
+    fn zones_that_join_later_get_their_places_one_at_a_time() {
+        let mut topology = topology(&["a", "a", "a", "a", "a", "b", "b", "c", "c", ""]);
+        assert_eq!(chosen(&topology, &[5, 1, 2, 3, 4], &[]), ids(&[1, 2, 3, 5, 6]));
+        assert_eq!(chosen(&topology, &[5, 1, 2, 3, 6], &[]), ids(&[1, 2, 5, 6, 8]));
+        assert_eq!(chosen(&topology, &[5, 1, 2, 6, 8], &[]), ids(&[1, 5, 6, 7, 8]));
+        assert_eq!(chosen(&topology, &[5, 1, 6, 7, 8], &[]), ids(&[1, 5, 6, 7, 8]));
+        kill(&mut topology, 2);
+        assert_eq!(chosen(&topology, &[5, 1, 2, 3, 4], &[]), ids(&[1, 2, 3, 4, 5]));
     }
 
     #[test]
