@@ -63,8 +63,8 @@ struct Entry {
     counter: u64,
     /// The oldest answer that it has not heard.
     unheard: Option<Unheard>,
-    /// The newest ask of this node, as leader.
-    asked: (Incarnation, u64),
+    /// The newest ask of this node, as leader, about each other node. Asks about different nodes may overtake each other.
+    asked: BTreeMap<NodeId, (Incarnation, u64)>,
 }
 
 /// An answer that the node has not confirmed; it has confirmed no later one either.
@@ -167,6 +167,7 @@ impl PromiseBook {
                 entry.given = BootTime::NEVER;
             }
             entry.alive = node.state == NodeState::Alive;
+            entry.asked.retain(|about, _| topology.nodes.contains_key(about));
         }
     }
 
@@ -229,14 +230,16 @@ impl PromiseBook {
     /// Takes a leader's request to refuse an incarnation. If the promise is over when promises are judged next, the
     /// incarnation is refused.
     pub fn ask(&mut self, from: Member, ask: &Ask) {
-        let Some(asker) = self.nodes.get_mut(&from.node) else {
+        let is_known = self.nodes.contains_key(&ask.about.node);
+        let Some(asker) = self.nodes.get_mut(&from.node).filter(|_| is_known) else {
             return;
         };
-        if (from.incarnation, ask.counter) <= asker.asked {
+        let newest = asker.asked.entry(ask.about.node).or_default();
+        if (from.incarnation, ask.counter) <= *newest {
             return;
         }
-        asker.asked = (from.incarnation, ask.counter);
-        if !self.has_refused(ask.about, from.node) && self.nodes.contains_key(&ask.about.node) {
+        *newest = (from.incarnation, ask.counter);
+        if !self.has_refused(ask.about, from.node) {
             self.asks.insert(ask.about.node, (ask.about.incarnation, from.node));
         }
     }
