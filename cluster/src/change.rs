@@ -16,6 +16,7 @@ use crate::{
     events::{Events, Kind},
     generation::{Generation, Recoveries},
     ids::{ClusterId, Epoch, Member, NodeId, Offset, SLOTS, ShardId, Version},
+    load::Pins,
     topology::{
         Directives, EPOCHS_REMEMBERED, NextRule, Node, NodeInfo, NodeState, Settings, Shard, SlotRule,
         Topology,
@@ -110,6 +111,8 @@ pub enum Change {
     SetDurability(DurabilityEdit),
     /// An operator accepts that the shards which wait for it lose acknowledged writes.
     AcceptLoss,
+    /// These shards are pinned from now on, and no others.
+    Pin(Pins),
 }
 
 impl Change {
@@ -121,6 +124,7 @@ impl Change {
             Self::Note { kind: Kind::Degraded | Kind::Resolved, .. } => codec::CAPACITY,
             Self::Note { .. } | Self::EditDirectives(_) => 3,
             Self::Raise(format) => *format,
+            Self::Pin(_) => codec::LOAD,
             Self::Recover { .. } => codec::CAPACITY,
             Self::SetDurability(_) | Self::AcceptLoss => codec::DURABILITY,
             Self::Shards(steps) if steps.iter().any(|change| change.step == Step::AwaitConsent) => {
@@ -311,6 +315,7 @@ impl Topology {
             events: Events::default(),
             default_limit: DefaultLimit::default(),
             recoveries: Recoveries::default(),
+            pins: Pins::new(),
             format: codec::FORMAT,
         }
     }
@@ -422,6 +427,7 @@ impl Topology {
             Change::Recover { survivor, generation } => self.recover(survivor, *generation, version),
             Change::SetDurability(edit) => self.settings.durability.edit(*edit),
             Change::AcceptLoss => self.accept_loss(version)?,
+            Change::Pin(pins) => self.pins.clone_from(pins),
             // Whoever applies changes in the order of the log adds events, for this and for the others, and goes by the
             // format of each.
             Change::Note { .. } | Change::Raise(_) => {}

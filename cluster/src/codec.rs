@@ -14,13 +14,14 @@
 //! | 3 | the release at commit 19bdc3d: [events](crate::events), and the time of each entry of the log |
 //! | 4 | [memory limits](crate::capacity) of the nodes, events about memory, and [generations](crate::generation) |
 //! | 5 | the [replication mode](crate::durability), and the state of failovers in `sync` mode |
+//! | 6 | shards that are [pinned](crate::load) because of their load |
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u8 = 5;
+pub const FORMAT: u8 = 6;
 
 /// The format of the release at commit 1179cf6. Its nodes and those of this one can be in one cluster.
 pub const RELEASED: u8 = 1;
@@ -36,6 +37,9 @@ pub(crate) const CAPACITY: u8 = 4;
 
 /// The first format that has a replication mode.
 pub(crate) const DURABILITY: u8 = 5;
+
+/// The first format that has pins.
+pub(crate) const LOAD: u8 = 6;
 
 /// The format of transactions, functions and log positions. They have not changed since, so nodes of format 3 read them.
 const DATA: u8 = 3;

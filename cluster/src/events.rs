@@ -305,6 +305,7 @@ pub(crate) fn events_of(
         | Change::Drain { .. }
         | Change::Configure(_)
         | Change::SetDurability(_)
+        | Change::Pin(_)
         | Change::ProposeRule { .. }
         | Change::SettleRule { .. } => Vec::new(),
     }

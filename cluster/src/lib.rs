@@ -35,6 +35,7 @@ pub mod host;
 pub mod ids;
 mod invariants;
 pub mod lease;
+pub mod load;
 pub mod placement;
 pub mod planner;
 pub mod refusals;

@@ -5,10 +5,11 @@
 //!
 //! 1. The copies of a shard lie on different nodes, as many as the settings ask for and there are nodes.
 //! 2. They lie in different zones; where there are fewer zones than copies, as evenly over zones as can be.
-//! 3. No node has more than 5 % over its fair share, in copies or in primaries. Where a node can
+//! 3. A shard that is [pinned](crate::load) stays on its nodes, as far as these may hold copies.
+//! 4. No node has more than 5 % over its fair share, in copies or in primaries. Where a node can
 //!    not have its share (it cannot hold two copies of a shard, its zone may hold no more), the others share that.
 //!    The fair share follows the node's [memory limit or weight](crate::capacity).
-//! 4. As little as possible moves. Copies are costly to move, primaries cheap where the next one has a copy already:
+//! 5. As little as possible moves. Copies are costly to move, primaries cheap where the next one has a copy already:
 //!    so copies are balanced first, and then primaries among the copies. A new copy goes where the
 //!    [ring](crate::ring) prefers it among the nodes that have room.
 //!
@@ -23,6 +24,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
     balance::{self, Bounds, Claim, Loads},
     capacity,
@@ -32,7 +35,7 @@ use crate::{
 };
 
 /// Where the copies of a shard shall be.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The node that shall serve the shard. `None` if no living node can.
     pub primary: Option<NodeId>,
@@ -58,10 +61,11 @@ impl Placement {
 /// others are left, all placements are empty.
 pub fn place(topology: &Topology, gone: &BTreeSet<NodeId>) -> Vec<Placement> {
     let mut copies = Copies::now(topology, gone);
+    copies.add_pinned();
     copies.give_up_surplus();
     copies.fill_up();
     let bounds = copies.bounds.clone();
-    balance::balance(&mut copies, &bounds);
+    balance::balance(&mut Offers::new(&mut copies), &bounds);
 
     let mut primaries = Primaries::now(&copies);
     primaries.choose_missing();
@@ -135,9 +139,43 @@ impl<'a> Copies<'a> {
         self.of_shard[shard].contains(&node)
     }
 
+    fn load(&self, node: usize) -> usize {
+        self.of_node[node].len()
+    }
+
     fn is_in_sync(&self, shard: usize, node: usize) -> bool {
         let id = self.holders[node].id;
         self.shard(shard).in_sync.iter().any(|member| member.node == id)
+    }
+
+    fn pin(&self, shard: usize) -> Option<&'a Placement> {
+        self.topology.pins.get(&ShardId(shard as u16))
+    }
+
+    fn is_pinned_to(&self, shard: usize, node: usize) -> bool {
+        self.pin(shard).is_some_and(|pin| pin.contains(&self.holders[node].id))
+    }
+
+    /// The primary that a shard is pinned to, if that node is to have a copy.
+    fn pinned_primary(&self, shard: usize) -> Option<usize> {
+        let primary = self.pin(shard)?.primary?;
+        self.of_shard[shard].iter().copied().find(|node| self.holders[*node].id == primary)
+    }
+
+    /// Gives the pinned shards copies on those of their nodes that can take them.
+    fn add_pinned(&mut self) {
+        for (shard, pin) in &self.topology.pins {
+            let shard = usize::from(shard.0);
+            for id in pin.nodes() {
+                if let Ok(node) = self.holders.binary_search_by_key(&id, |holder| holder.id)
+                    && shard < self.of_shard.len()
+                    && self.holders[node].alive
+                    && !self.has(shard, node)
+                {
+                    self.add(shard, node);
+                }
+            }
+        }
     }
 
     /// The node that is, or is to be, the primary, as far as topology and plan have agreed on it.
@@ -205,9 +243,15 @@ impl<'a> Copies<'a> {
         let crowded = |node: &usize| count(*node) > zone(*node).most;
         let spare = |node: &usize| count(*node) > zone(*node).least;
         let worst = |nodes: &mut dyn Iterator<Item = usize>| {
-            let primary = self.agreed_primary(shard);
+            let primary = self.pinned_primary(shard).or_else(|| self.agreed_primary(shard));
             nodes.max_by(|a, b| {
-                let key = |node: usize| (Some(node) != primary, self.load(node) > self.bounds[node].most);
+                let key = |node: usize| {
+                    (
+                        !self.is_pinned_to(shard, node),
+                        Some(node) != primary,
+                        self.load(node) > self.bounds[node].most,
+                    )
+                };
                 let relative = |node: usize| self.bounds[node].relative(self.load(node));
                 key(*a)
                     .cmp(&key(*b))
@@ -278,35 +322,71 @@ impl<'a> Copies<'a> {
     }
 }
 
-impl Loads for Copies<'_> {
-    fn load(&self, node: usize) -> usize {
-        self.of_node[node].len()
+/// What it costs to take a copy from its node, the cheapest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Price {
+    /// The node does not hold the copy yet.
+    Planned,
+    Replica,
+    Primary,
+}
+
+/// The copies that each node can give away, in the order in which it offers them. Kept sorted, because balancing asks for the
+/// first offers once for each move.
+struct Offers<'c, 'a> {
+    copies: &'c mut Copies<'a>,
+    of_node: Vec<BTreeSet<(Price, usize)>>,
+}
+
+impl<'c, 'a> Offers<'c, 'a> {
+    fn new(copies: &'c mut Copies<'a>) -> Self {
+        let mut offers = Self { of_node: vec![BTreeSet::new(); copies.holders.len()], copies };
+        (0..offers.copies.of_shard.len()).for_each(|shard| offers.update(shard, BTreeSet::insert));
+        offers
     }
 
-    /// First the shards that the node does not hold yet, which cost nothing to move, and last those of which it is the
-    /// primary.
+    /// Calls `change` with the offers of each node that can give its copy of a shard away, and with that offer.
+    fn update(
+        &mut self,
+        shard: usize,
+        change: impl Fn(&mut BTreeSet<(Price, usize)>, (Price, usize)) -> bool,
+    ) {
+        let (copies, primary) = (&*self.copies, self.copies.agreed_primary(shard));
+        for &node in copies.of_shard[shard].iter().filter(|node| !copies.is_pinned_to(shard, **node)) {
+            let price = match copies.now[shard].contains(&node) {
+                false => Price::Planned,
+                true if primary == Some(node) => Price::Primary,
+                true => Price::Replica,
+            };
+            change(&mut self.of_node[node], (price, shard));
+        }
+    }
+}
+
+impl Loads for Offers<'_, '_> {
+    fn load(&self, node: usize) -> usize {
+        self.copies.load(node)
+    }
+
     fn offers(&self, node: usize) -> impl Iterator<Item = usize> {
-        let has_now = move |shard: &usize| self.now[*shard].contains(&node);
-        let leads = move |shard: &usize| self.agreed_primary(*shard) == Some(node);
-        let shards = || self.of_node[node].iter().copied();
-        let new = shards().filter(move |shard| !has_now(shard));
-        let others = shards().filter(move |shard| has_now(shard) && !leads(shard));
-        let led = shards().filter(move |shard| has_now(shard) && leads(shard));
-        new.chain(others).chain(led)
+        self.of_node[node].iter().map(|(_, shard)| *shard)
     }
 
     fn may_have(&self, shard: usize, from: usize) -> impl Fn(usize) -> bool {
-        let zone = self.holders[from].zone;
-        let zone_has_room = self.zones_with_room(shard, Some(from));
+        let copies = &*self.copies;
+        let zone = copies.holders[from].zone;
+        let zone_has_room = copies.zones_with_room(shard, Some(from));
         move |to| {
-            let holder = &self.holders[to];
-            holder.alive && !self.has(shard, to) && (holder.zone == zone || zone_has_room(holder.zone))
+            let holder = &copies.holders[to];
+            holder.alive && !copies.has(shard, to) && (holder.zone == zone || zone_has_room(holder.zone))
         }
     }
 
     fn make_move(&mut self, shard: usize, from: usize, to: usize) {
-        self.remove(shard, from);
-        self.add(shard, to);
+        self.update(shard, |offers, offer| offers.remove(&offer));
+        self.copies.remove(shard, from);
+        self.copies.add(shard, to);
+        self.update(shard, BTreeSet::insert);
     }
 }
 
@@ -322,7 +402,9 @@ struct Primaries<'a> {
 impl<'a> Primaries<'a> {
     fn now(copies: &'a Copies<'a>) -> Self {
         let shards = copies.of_shard.len();
-        let of_shard: Vec<_> = (0..shards).map(|shard| copies.agreed_primary(shard)).collect();
+        let of_shard: Vec<_> = (0..shards)
+            .map(|shard| copies.pinned_primary(shard).or_else(|| copies.agreed_primary(shard)))
+            .collect();
         let mut of_node = vec![BTreeSet::new(); copies.holders.len()];
         for (shard, primary) in of_shard.iter().enumerate() {
             if let Some(primary) = primary {
@@ -392,7 +474,7 @@ impl Loads for Primaries<'_> {
     }
 
     fn offers(&self, node: usize) -> impl Iterator<Item = usize> {
-        self.of_node[node].iter().copied()
+        self.of_node[node].iter().copied().filter(|shard| self.copies.pinned_primary(*shard).is_none())
     }
 
     fn may_have(&self, shard: usize, _: usize) -> impl Fn(usize) -> bool {

@@ -15,6 +15,7 @@ use crate::{
     events::Events,
     generation::Recoveries,
     ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version},
+    load::Pins,
 };
 
 /// How many beginnings of epochs a shard remembers. A copy from before the oldest one is made afresh.
@@ -48,6 +49,9 @@ pub struct Topology {
     /// The generation of the cluster, and the nodes that recoveries have left behind.
     #[serde(with = "Since::<{ codec::CAPACITY }>")]
     pub recoveries: Recoveries,
+    /// The shards whose placement is fixed because of their load.
+    #[serde(with = "Since::<{ codec::LOAD }>")]
+    pub pins: Pins,
     /// The newest [format](crate::codec) that the cluster uses: every node reads it. A topology is written in this format,
     /// which is how it is kept.
     #[serde(skip, default = "codec::in_use")]
@@ -276,6 +280,11 @@ impl Topology {
     /// Whether the cluster uses format 5, so that every node knows `sync` mode.
     pub fn uses_durability(&self) -> bool {
         self.format >= codec::DURABILITY
+    }
+
+    /// Whether the cluster uses format 6, so that every node knows pins, read leases and reads from replicas.
+    pub fn uses_load(&self) -> bool {
+        self.format >= codec::LOAD
     }
 
     /// Whether nodes of any earlier release may be in the cluster.

@@ -200,6 +200,22 @@ groups:
             keys that a new release of a client names in another way.
           runbook: docs/alerts.md#ringforthitratiofallen
 
+      # Load.
+      - alert: RingfortNodeOverShare
+        expr: >-
+          (ringfort_load_cores / on (job) group_left sum by (job) (ringfort_load_cores))
+          / on (job, instance)
+          (ringfort_node_shards{role="primary"} / on (job) group_left sum by (job) (ringfort_node_shards{role="primary"}) > 0)
+          > 1.5 and on (job, instance) ringfort_load_cores > 0.02
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} carries {{ $value | printf "%.1f" }} times its share of the load'
+          description: >-
+            Moving shards has not helped. ringfort cluster hotkeys names the keys.
+          runbook: docs/alerts.md#ringfortnodeovershare
+
       # Clients.
       - alert: RingfortLongCommand
         expr: max by (job, instance) (ringfort_loop_silence_seconds) > 1

@@ -38,6 +38,11 @@ tests:
       - { series: 'ringfort_memory_used_bytes{job="ringfort",instance="c"}', values: "50x100" }
       - { series: 'ringfort_memory_limit_bytes{job="ringfort",instance="c"}', values: "100x100" }
       - { series: 'ringfort_memory_evicts{job="ringfort",instance="c"}', values: "0x100" }
+      # A larger node with its share of the load.
+      - { series: 'ringfort_load_cores{job="ringfort",instance="a"}', values: "0.4x100" }
+      - { series: 'ringfort_load_cores{job="ringfort",instance="b"}', values: "0.1x100" }
+      - { series: 'ringfort_node_shards{job="ringfort",instance="a",role="primary"}', values: "205x100" }
+      - { series: 'ringfort_node_shards{job="ringfort",instance="b",role="primary"}', values: "51x100" }
     promql_expr_test:
       - expr: job:ringfort_hit_ratio:rate10m
         eval_time: 100m
@@ -74,6 +79,10 @@ tests:
       - { series: 'ringfort_keyspace_misses_total{job="ringfort",instance="a"}', values: "0+600x60 41400+5400x40" }
       - { series: 'ringfort_loop_silence_seconds{job="ringfort",instance="a",loop="0"}', values: "20x100" }
       - { series: 'ringfort_clients_refused_total{job="ringfort",instance="a"}', values: "0+1x100" }
+      - { series: 'ringfort_load_cores{job="ringfort",instance="a"}', values: "0.4x100" }
+      - { series: 'ringfort_load_cores{job="ringfort",instance="b"}', values: "0.1x100" }
+      - { series: 'ringfort_node_shards{job="ringfort",instance="a",role="primary"}', values: "128x100" }
+      - { series: 'ringfort_node_shards{job="ringfort",instance="b",role="primary"}', values: "128x100" }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 90m
@@ -90,6 +99,7 @@ tests:
           - { labels: '{alertname="RingfortNoMemoryForCopies"}', value: 1 }
           - { labels: '{alertname="RingfortNodeDegraded"}', value: 1 }
           - { labels: '{alertname="RingfortNodeGone"}', value: 1 }
+          - { labels: '{alertname="RingfortNodeOverShare"}', value: 1 }
           - { labels: '{alertname="RingfortNodeUnreachable"}', value: 1 }
           - { labels: '{alertname="RingfortReplicaLags"}', value: 1 }
           - { labels: '{alertname="RingfortShardsAwaitConsent"}', value: 1 }

@@ -20,6 +20,7 @@ use std::{
 use ringfort_cluster::Address;
 
 use super::{Bus, Purpose, Suspicion, endpoint};
+use crate::runtime::ticks;
 use crate::{
     env::net::{self, TcpStream},
     runtime::lock::lock,
@@ -126,9 +127,16 @@ impl Stream {
     /// returns where the node is, if that is known.
     pub async fn lost(&self, bus: &Bus, address: impl Fn() -> Option<Address>) {
         tokio::select! {
+            () = self.caller_lost(bus, &address) => {}
+            never = self.report_stalls(bus, &address) => match never {},
+        }
+    }
+
+    /// Like [`Stream::lost`], for the side that answers requests. Silence after an answer is no reason for a probe.
+    pub async fn caller_lost(&self, bus: &Bus, address: impl Fn() -> Option<Address>) {
+        tokio::select! {
             () = bus.routes.failed(|| address().as_ref().map(endpoint), self.opened) => {}
             () = self.unanswered(bus, &address) => {}
-            never = self.report_stalls(bus, &address) => match never {},
         }
     }
 
@@ -174,7 +182,7 @@ impl Stream {
     async fn unanswered(&self, bus: &Bus, address: impl Fn() -> Option<Address>) {
         let mut heard = None;
         loop {
-            tokio::time::sleep(LOOK).await;
+            ticks::tick(LOOK).await;
             let is_silent = self.is_open.load(SeqCst) && heard == Some(self.reads());
             heard = Some(self.reads());
             let Some(address) = is_silent.then(&address).flatten() else { continue };

@@ -7,7 +7,7 @@ use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 
 use super::{
     client::{Client, Login},
-    events, loss,
+    events, load, loss,
     tls::TlsArgs,
     usage,
 };
@@ -66,7 +66,23 @@ enum Action {
         target: String,
     },
     /// Brings the shards to where they belong, and waits for it
-    Rebalance,
+    Rebalance {
+        /// Only shows which shards would move, and why
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Shows the load of each node, and the keys with the most requests in the last seconds
+    Hotkeys {
+        /// The number of keys
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+        count: u16,
+    },
+    /// Visits all keys, and shows those that take the most memory
+    Bigkeys {
+        /// The number of keys
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+        count: u16,
+    },
     /// Has the last node that is left go on alone, when most of the others are gone for good
     Recover {
         /// Only shows how much data is gone, and changes nothing
@@ -103,7 +119,10 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
             client.call(&["RINGFORT", "REMOVE", target])?;
             done(&mut client, login, args.json, "The node is forgotten.")
         }
-        Action::Rebalance => {
+        Action::Hotkeys { count } => load::hot_keys(&mut client, *count, args.json),
+        Action::Bigkeys { count } => load::big_keys(&mut client, *count, args.json),
+        Action::Rebalance { dry_run: true } => load::dry_run(&mut client, args.json),
+        Action::Rebalance { dry_run: false } => {
             client.call(&["RINGFORT", "REBALANCE"])?;
             wait(&mut client, args.json, "moving", |status| Ok(status.moves_left))?;
             done(&mut client, login, args.json, "Every shard is where it belongs.")

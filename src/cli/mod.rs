@@ -12,6 +12,7 @@ mod events;
 mod flags;
 mod generate;
 mod import;
+mod load;
 mod loss;
 mod restore;
 mod server;

@@ -122,7 +122,7 @@ pub(super) fn table(nodes: &[NodeStatus], figures: &[Figures]) -> String {
 }
 
 /// A size in the units of `maxmemory`, where 1 MB is 2^20 bytes.
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     let megabytes = bytes as f64 / f64::from(1 << 20);
     if megabytes < 10_240.0 { format!("{megabytes:.1} MB") } else { format!("{:.1} GB", megabytes / 1_024.0) }
 }

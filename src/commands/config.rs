@@ -120,6 +120,7 @@ fn reset_stat(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
     cx.node.stats.reset();
     cx.node.latency.histograms().clear();
     cx.node.tallies.reset();
+    cx.node.load.reset_slots();
     cx.out.ok();
     Ok(())
 }

@@ -178,7 +178,8 @@ fn hello(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
     };
-    out.map(7);
+    let zone = &cx.node.config.load().zone;
+    out.map(7 + usize::from(!zone.is_empty()));
     pair(out, "server", "redis");
     pair(out, "version", REDIS_VERSION);
     out.bulk(b"proto");
@@ -189,6 +190,9 @@ fn hello(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     pair(out, "role", "master");
     out.bulk(b"modules");
     out.array(0);
+    if !zone.is_empty() {
+        pair(out, "availability_zone", zone);
+    }
     Ok(())
 }
 

@@ -15,6 +15,7 @@ use ringfort_protocol::{Args, Resp};
 use super::{
     Acl, Command, CommandError, Flags, Group, Run,
     connection::REDIS_VERSION,
+    keysizes::Keysizes,
     names,
     session::{Later, SessionCx},
     snapshots::last_save,
@@ -49,7 +50,8 @@ type Section = fn(&mut String, &SessionCx<'_>, &Process) -> fmt::Result;
 /// Sections that a plain INFO leaves out.
 const ON_DEMAND: [&str; 2] = ["Commandstats", "Latencystats"];
 
-const KEYSPACE_SECTION: &str = "Keyspace";
+/// The sections that lock all shards, and that cover all nodes on the client port.
+const OF_KEYS: [&str; 2] = ["Keyspace", "Keysizes"];
 
 const SECTIONS: &[(&str, Section)] = &[
     ("Server", server),
@@ -59,11 +61,13 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
+    ("Hotkeys", hotkeys),
     (ON_DEMAND[0], commands),
     ("Errorstats", errors),
     (ON_DEMAND[1], latency),
     ("Cluster", cluster),
-    (KEYSPACE_SECTION, keyspace),
+    (OF_KEYS[0], keyspace),
+    (OF_KEYS[1], |out, cx, _| write!(out, "{}", Keysizes::of(cx.node))),
     ("Ringfort", ringfort),
 ];
 
@@ -74,7 +78,7 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         let is_usual = !ON_DEMAND.contains(&section);
         let default = |arg: &[u8]| is(arg, "default") && is_usual;
         let names = |arg: &[u8]| everything(arg) || default(arg) || is(arg, section);
-        if section == KEYSPACE_SECTION && cx.client.shared.is_of_scripts() {
+        if OF_KEYS.contains(&section) && cx.client.shared.is_of_scripts() {
             // The section locks all shards, and the script holds some of these locks.
             return false;
         }
@@ -82,8 +86,7 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     };
     let process = Process::now();
     let mut text = String::new();
-    // Where the lines of the keyspace begin and end.
-    let mut own = None;
+    let mut own = [None; 2];
     for (name, section) in SECTIONS.iter().filter(|section| wanted(section.0)) {
         if !text.is_empty() {
             text.push_str("\r\n");
@@ -91,17 +94,16 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         text.push_str(&format!("# {name}\r\n"));
         let start = text.len();
         section(&mut text, cx, &process).expect("a string takes all that is written to it");
-        if *name == KEYSPACE_SECTION {
-            own = Some((start, text.len()));
+        if let Some(index) = OF_KEYS.iter().position(|section| section == name) {
+            own[index] = Some((start, text.len()));
         }
     }
     // Clients of the cluster port ask each node for what it has itself.
     let is_alone = cx.node.topology.load().nodes.len() < 2;
-    match own {
-        Some(own) if cx.client.door == PortKind::Client && !is_alone => {
-            cx.later = Some(Later::Info(WholeInfo { text, own, resp: cx.out.resp }));
-        }
-        _ => cx.out.text(&text),
+    if own != [None; 2] && cx.client.door == PortKind::Client && !is_alone {
+        cx.later = Some(Later::Info(WholeInfo { text, own, resp: cx.out.resp }));
+    } else {
+        cx.out.text(&text);
     }
     Ok(())
 }
@@ -110,7 +112,8 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WholeInfo {
     text: String,
-    own: (usize, usize),
+    /// Where the lines of each section in [`OF_KEYS`] begin and end.
+    own: [Option<(usize, usize)>; 2],
     /// The version of RESP that the client speaks.
     pub resp: Resp,
 }
@@ -121,16 +124,26 @@ impl WholeInfo {
         &self.text
     }
 
-    /// The text with the keyspace of all nodes.
-    pub fn with(&self, keyspace: &Keyspace) -> String {
-        let (start, end) = self.own;
-        [&self.text[..start], &keyspace.to_string(), &self.text[end..]].concat()
+    /// The text with the keys of all nodes, from their replies to [`KEYSPACE`].
+    pub fn with<'a>(&self, replies: impl Iterator<Item = &'a [u8]>) -> String {
+        let (mut keyspace, mut keysizes) = (Keyspace::default(), Keysizes::default());
+        for reply in replies {
+            keyspace.add(reply);
+            keysizes.add(reply.get(size_of::<Keyspace>()..).unwrap_or_default());
+        }
+        let mut text = self.text.clone();
+        for (own, lines) in self.own.into_iter().zip([keyspace.to_string(), keysizes.to_string()]).rev() {
+            if let Some((start, end)) = own {
+                text.replace_range(start..end, &lines);
+            }
+        }
+        text
     }
 }
 
 /// Keys of each database, and how many of them have a deadline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keyspace([(u64, u64); DATABASES as usize]);
+struct Keyspace([(u64, u64); DATABASES as usize]);
 
 impl Keyspace {
     /// Those of the shards that a node serves.
@@ -149,7 +162,7 @@ impl Keyspace {
     }
 
     /// Adds what another node has replied to [`KEYSPACE`].
-    pub fn add(&mut self, figures: &[u8]) {
+    fn add(&mut self, figures: &[u8]) {
         let mut numbers =
             figures.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().unwrap_or_default()));
         for (keys, expires) in &mut self.0 {
@@ -175,7 +188,10 @@ pub(crate) static KEYSPACE: Command = Command {
     flags: Flags::REPEATABLE,
     run: Run::Node(|node, _, out| {
         let figures = Keyspace::of(node).0.into_iter().flat_map(|(keys, expires)| [keys, expires]);
-        out.bulk(&figures.flat_map(u64::to_le_bytes).collect::<Vec<u8>>());
+        // Nodes of earlier releases neither send nor read the sizes.
+        out.bulk(
+            &figures.flat_map(u64::to_le_bytes).chain(Keysizes::of(node).to_bytes()).collect::<Vec<u8>>(),
+        );
     }),
     ..Command::BASE
 };
@@ -216,6 +232,7 @@ fn server(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "lru_clock": (cx.now.wall / 1_000) & 0xff_ffff,
         "executable": process.executable,
         "config_file": config_file,
+        "availability_zone": cx.node.config.load().zone.replace(['\r', '\n'], " "),
     )
 }
 
@@ -430,6 +447,10 @@ fn cpu(out: &mut String, _: &SessionCx<'_>, process: &Process) -> fmt::Result {
     )
 }
 
+fn hotkeys(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
+    lines!(out, "hotkeys-tracking-active": u8::from(cx.node.load.tracker.is_active()))
+}
+
 /// For each command: how often clients of this node called it, how long it ran, and how often it was refused or failed.
 fn commands(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
     let sums = cx.node.tallies.sums();
@@ -505,6 +526,11 @@ fn ringfort(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "requests_forwarded": stats.forwarded.get(),
         "requests_served_for_peers": stats.served_for_peers.get(),
         "requests_held": stats.held.get(),
+        "hot_key_copies": cx.node.hot_copies.count(cx.now.instant()),
+        "hot_key_copy_bytes": cx.node.hot_copies.bytes(),
+        "hot_key_copy_reads": stats.copy_reads.get(),
+        "hot_key_recalls": stats.recalls.get(),
+        "replica_reads": stats.replica_reads.get(),
         "requests_parked": cx.node.parked.load(Ordering::Relaxed),
         "cross_shard_transactions": stats.cross_shard_transactions.get(),
         "copied_bytes": stats.copied_bytes.get(),

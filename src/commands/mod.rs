@@ -33,16 +33,20 @@ pub(crate) mod generic;
 mod geo;
 mod hashes;
 mod help;
+mod hotkeys;
 pub(crate) mod hyperloglog;
 pub mod info;
 pub mod keys;
+mod keysizes;
 mod latency;
 mod lists;
+pub mod load;
 mod lolwut;
 pub mod long;
 mod memory;
 mod module;
 pub mod monitor;
+pub(crate) mod nearby;
 mod operate;
 pub mod parse;
 pub mod pubsub;
@@ -600,6 +604,7 @@ fn declared() -> impl Iterator<Item = &'static [Command]> {
         server::COMMANDS,
         commandlog::COMMANDS,
         latency::COMMANDS,
+        hotkeys::COMMANDS,
         memory::COMMANDS,
         monitor::COMMANDS,
         replicas::COMMANDS,

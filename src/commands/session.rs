@@ -45,6 +45,8 @@ pub enum Later {
     Sleep(Duration),
     /// Replies with an error after this time: AUTH with a wrong password.
     Fail(Duration, CommandError),
+    /// Asks all nodes about their load: HOTKEYS.
+    Load(super::load::Query),
     /// Changes settings of all nodes: CONFIG SET.
     Configure(Plan),
     /// Changes users on all nodes: ACL SETUSER and DELUSER.

@@ -156,6 +156,23 @@ macro_rules! number {
     };
 }
 
+/// A directive whose value is `yes` or `no`.
+macro_rules! flag {
+    ($name:literal, $field:ident) => {
+        Directive {
+            name: $name,
+            aliases: &[],
+            when: When::Running,
+            scope: Scope::Cluster,
+            print: |settings| word(settings.$field),
+            parse: |settings, text| {
+                settings.$field = yes_or_no(text)?;
+                Ok(())
+            },
+        }
+    };
+}
+
 /// A directive whose value is any text.
 macro_rules! text {
     ($name:literal, $($field:ident).+) => {
@@ -278,17 +295,24 @@ pub static DIRECTIVES: &[Directive] = &[
         aliases: &["lua-time-limit"],
         ..number!("busy-reply-threshold", integer, busy_reply_threshold, 0..=i64::MAX)
     },
+    flag!("strict-write-order", strict_write_order),
+    flag!("hot-key-copies", hot_key_copies),
+    number!("hot-key-memory", size, hot_key_memory, 0..=1 << 30),
+    number!("hot-key-max-size", size, hot_key_max_size, 0..=1 << 20),
     Directive {
-        name: "strict-write-order",
+        name: "replica-reads",
         aliases: &[],
         when: When::Running,
         scope: Scope::Cluster,
-        print: |settings| word(settings.strict_write_order),
+        print: |settings| settings.replica_reads.name().into(),
         parse: |settings, text| {
-            settings.strict_write_order = yes_or_no(text)?;
+            settings.replica_reads = super::value::replica_reads(text)?;
             Ok(())
         },
     },
+    number!("replica-reads-max-staleness", integer, replica_staleness_ms, 300..=3_600_000),
+    flag!("balance-by-load", balance_by_load),
+    flag!("cluster-slot-stats-enabled", slot_stats),
     number!("tcp-keepalive", integer, tcp_keepalive, 0..=MOST_KEEPALIVE),
     fixed!("tcp-backlog", "511").at(When::Never),
     Directive {
@@ -625,17 +649,7 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("commandlog-reply-larger-than", integer, commandlog_reply_larger_than, -1..=ANY),
     number!("commandlog-large-reply-max-len", integer, commandlog_large_reply_max_len, 0..=MOST_LOGGED),
     number!("latency-monitor-threshold", integer, latency_monitor_threshold, 0..=ANY),
-    Directive {
-        name: "latency-tracking",
-        aliases: &[],
-        when: When::Running,
-        scope: Scope::Cluster,
-        print: |settings| word(settings.latency_tracking),
-        parse: |settings, text| {
-            settings.latency_tracking = yes_or_no(text)?;
-            Ok(())
-        },
-    },
+    flag!("latency-tracking", latency_tracking),
     Directive {
         name: "latency-tracking-info-percentiles",
         aliases: &[],

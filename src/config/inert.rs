@@ -118,7 +118,6 @@ const INERT: &[(&str, Kind)] = &[
     ("cluster-slot-migration-handoff-max-lag-bytes", Number("1048576")),
     ("cluster-slot-migration-log-max-len", Number("1000")),
     ("cluster-slot-migration-write-pause-timeout", Number("10000")),
-    ("cluster-slot-stats-enabled", Flag("no")),
     ("crash-log-enabled", Flag("yes")),
     ("crash-memcheck-enabled", Flag("yes")),
     ("dbfilename", AtStart),

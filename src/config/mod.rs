@@ -41,7 +41,7 @@ pub use self::{
     output_limits::OutputLimits,
     save_points::SavePoints,
     secrets::{Known, Secrets},
-    value::{AdminAuth, Allowed, bytes, percentile},
+    value::{AdminAuth, Allowed, ReplicaReads, bytes, percentile},
     words::words,
 };
 use crate::{
@@ -152,6 +152,20 @@ pub struct Settings {
     pub busy_reply_threshold: u64,
     /// Whether all writes of a connection take effect in their order, also across shards.
     pub strict_write_order: bool,
+    /// Whether this node keeps leased copies of the hot keys of other nodes.
+    pub hot_key_copies: bool,
+    /// The bytes that these copies may take together.
+    pub hot_key_memory: usize,
+    /// The bytes that one of them may take.
+    pub hot_key_max_size: usize,
+    /// Which replicas answer the reads of plain clients.
+    pub replica_reads: ReplicaReads,
+    /// By how many milliseconds such a replica may lag.
+    pub replica_staleness_ms: u64,
+    /// Whether the leader moves shards off nodes that stay busier or fuller than the others.
+    pub balance_by_load: bool,
+    /// Whether every command is measured for `CLUSTER SLOT-STATS`.
+    pub slot_stats: bool,
     /// When snapshots are saved.
     pub save: SavePoints,
     /// Whether writes are refused after a snapshot could not be saved.
@@ -271,6 +285,13 @@ impl Default for Settings {
             tracking_table_max_keys: 1_000_000,
             busy_reply_threshold: 5_000,
             strict_write_order: false,
+            hot_key_copies: true,
+            hot_key_memory: 16 << 20,
+            hot_key_max_size: 64 << 10,
+            replica_reads: ReplicaReads::Off,
+            replica_staleness_ms: 1_000,
+            balance_by_load: true,
+            slot_stats: false,
             save: SavePoints::default(),
             stop_writes_on_bgsave_error: false,
             snapshot_wait: 30,
@@ -431,7 +452,9 @@ impl Plan {
         if self.replicas.is_some() {
             return Err(Refused::bad("replicas", WAITS));
         }
-        let is_new = |name: &&String| name.starts_with("stream-idmp-") || *name == "strict-write-order";
+        const NEW: [&str; 5] =
+            ["stream-idmp-", "strict-write-order", "hot-key-", "replica-reads", "balance-by-load"];
+        let is_new = |name: &&String| NEW.iter().any(|prefix| name.starts_with(prefix));
         if let Some(name) = self.of_cluster.keys().find(is_new) {
             return Err(Refused::bad(name, WAITS));
         }

@@ -229,6 +229,32 @@ pub(super) fn admin_auth(text: &str) -> Result<AdminAuth, Why> {
     one_of(text, AdminAuth::ALL, AdminAuth::name)
 }
 
+/// Which replicas answer the reads of plain clients: the setting `replica-reads`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaReads {
+    /// None.
+    Off,
+    /// The replica on the node that is asked, or one in its zone if the primary is in another.
+    Zone,
+    /// Like `Zone`, and any replica if that zone has no copy.
+    Any,
+}
+
+impl ReplicaReads {
+    /// Its name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Zone => "zone",
+            Self::Any => "any",
+        }
+    }
+}
+
+pub(super) fn replica_reads(text: &str) -> Result<ReplicaReads, Why> {
+    one_of(text, [ReplicaReads::Off, ReplicaReads::Zone, ReplicaReads::Any], ReplicaReads::name)
+}
+
 /// Whether clients must show a certificate, or nodes encrypt what they send each other.
 pub(super) fn demand(text: &str) -> Result<Demand, Why> {
     one_of(text, Demand::ALL, Demand::name)

@@ -39,6 +39,8 @@ pub enum Admin {
     },
     /// The placement is to be looked at again now.
     Rebalance,
+    /// Which shards would move now, and why: JSON.
+    Plan,
     /// How much data a recovery would lose: JSON.
     Loss,
     /// The other nodes are gone for good, and this one is to go on alone.
@@ -66,12 +68,13 @@ impl Admin {
             "undrain" => Ok(Self::Drain { node: text(2)?, draining: false }),
             "remove" => Ok(Self::Remove { node: text(2)? }),
             "rebalance" => Ok(Self::Rebalance),
+            "plan" => Ok(Self::Plan),
             "loss" => Ok(Self::Loss),
             "recover" => Ok(Self::Recover),
             "accept-loss" => Ok(Self::AcceptLoss),
             _ => Err(CommandError::other(
                 "ERR RINGFORT takes STATUS, REPORT, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, \
-                 LOSS, RECOVER or ACCEPT-LOSS",
+                 PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], LOSS, RECOVER or ACCEPT-LOSS",
             )),
         }
     }
@@ -108,6 +111,7 @@ impl Control {
                 self.conduct.notify_one();
                 Ok("OK".into())
             }
+            Admin::Plan => Ok(self.dry_run().await),
             Admin::Loss => self.loss().await,
             Admin::Recover => self.recover().await,
             Admin::AcceptLoss => self.ask(Change::AcceptLoss).await,

@@ -13,6 +13,7 @@ use ringfort_cluster::{NodeId, codec, council::Council};
 use tokio::sync::mpsc;
 
 use super::{
+    balancer,
     beats::Beats,
     configure, reachability, saving, survey,
     transport::{self, Ask, Told},
@@ -153,6 +154,10 @@ impl Served {
                 },
                 Ok(Ask::Space) => match self.node.get() {
                     Some(node) => Told::Space(survey::space(node)),
+                    None => return,
+                },
+                Ok(Ask::Load) => match self.node.get() {
+                    Some(node) => Told::Load(balancer::report(node)),
                     None => return,
                 },
                 Ok(Ask::DialBack(member)) => {

@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod alive;
+pub mod balancer;
 pub mod beats;
 pub mod bus;
 mod capacity;
@@ -188,6 +189,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("asks", Arc::clone(&control).serve_replication(start.from_replication));
     tasks::control("commands", Arc::clone(&control).serve_commands(start.commands));
     tasks::control("conductor", Arc::clone(&control).conduct());
+    tasks::control("balancer", Arc::clone(&control).balance_by_load());
     tasks::control("capacity", Arc::clone(&control).publish_capacity());
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());

@@ -43,6 +43,9 @@ pub struct Report {
     /// Its recent cross-shard transactions; `None` if the node is too old to report them.
     #[serde(default)]
     pub cross_shard: Option<CrossShard>,
+    /// The estimated CPU time for the commands that it runs, in nanoseconds per second; `None` if it is too old to report that.
+    #[serde(default)]
+    pub load_ns: Option<u64>,
 }
 
 /// For how many seconds the certificate that a node shows is still valid; `None` if it does not use TLS.
@@ -68,6 +71,7 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         certificate: certificate_left(node),
         skews_ms: beats.skews().into_iter().map(|(node, skew)| (node.to_string(), skew)).collect(),
         cross_shard: Some(CrossShard::of(node)),
+        load_ns: Some(node.load.rates().total().cost().primary),
     };
     serde_json::to_string(&report).expect("plain data")
 }

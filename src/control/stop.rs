@@ -6,13 +6,18 @@ use ringfort_cluster::{
     Change, Epoch, NodeInfo, NodeState, Shard, ShardId, Topology, Verdict,
     events::Kind,
     handover::{has_successor, receivers, stays},
+    host::mistake,
+    lease::BootTime,
 };
 
 use super::{
     Control, events,
     handover::{Outcome, has_complete_copy},
 };
-use crate::runtime::{lock::lock, stopping::Stop};
+use crate::{
+    runtime::{lock::lock, stopping::Stop},
+    store::read_leases::READ_LEASE,
+};
 
 /// How long a node waits for the council to note that it has left.
 const LEAVE_LIMIT: Duration = Duration::from_secs(2);
@@ -190,6 +195,15 @@ impl Control {
             |node: &ringfort_cluster::Node| node.state == NodeState::Alive && node.info.id != member.node;
         if !self.council.topology().load().nodes.values().any(is_other) {
             return;
+        }
+        // Other nodes take over the remaining shards at once, and know nothing of their read leases.
+        let began = BootTime(self.node.clock.boot());
+        let now = || BootTime(self.node.clock.boot());
+        while self.node.store.expire_read_leases(now())
+            && now() < began + READ_LEASE
+            && !mistake("stop_within_read_lease")
+        {
+            tokio::time::sleep(LEASE_TICK).await;
         }
         let leaving = async {
             let left = self.council.propose(Change::End { member, by: Verdict::Itself }).await;

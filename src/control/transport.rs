@@ -15,6 +15,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use ringfort_cluster::{
     Address, Epoch, Member, NodeId, ShardId, Version, codec,
     council::{MESSAGE_LIMIT, Transport},
+    load,
     room::Space,
 };
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,8 @@ pub enum Ask {
     DialBack(Member),
     /// A probe of the link monitor. Only asked once an upgrade is complete.
     Conditions,
+    /// The load of the node. Only asked in format 6.
+    Load,
 }
 
 /// The answer.
@@ -88,6 +91,8 @@ pub enum Told {
     DialBack(Dialled),
     /// The conditions that hold on the node.
     Conditions(Vec<Condition>),
+    /// The load of the node.
+    Load(load::Report),
 }
 
 /// The way to other nodes.

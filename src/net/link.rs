@@ -38,8 +38,10 @@ pub(super) struct Link {
     send_error: Cell<Option<io::Error>>,
     /// When a failure was last logged, and whether the recovery from it is still to be logged.
     logged: Cell<Option<(Instant, bool)>>,
-    /// Wakes the task that waits for the peer's node to be in the topology.
+    /// Wakes the task that waits for the peer's node to be in the topology, and for the link to be wanted.
     pub(super) topology: Notify,
+    /// Wakes the [watch](link_watch) of an idle link.
+    pub(super) sent: Notify,
 }
 
 /// Wakes the task of a link.
@@ -63,8 +65,14 @@ impl Task {
 impl Link {
     /// Sends as much as the socket takes.
     pub(super) fn flush(&self, queue: &mut PeerLink) {
+        if queue.poll_wanted() {
+            self.topology.notify_one();
+        }
         let stream = self.stream.borrow().clone();
         let Some(stream) = stream else { return };
+        if queue.unsent() > 0 {
+            self.sent.notify_one();
+        }
         if queue.must_close() {
             // What was not sent waits for the next owner; nobody would answer it here.
             return self.task.wake.notify_one();
@@ -78,11 +86,12 @@ impl Link {
     }
 }
 
-/// Keeps the link to a peer up for as long as the loop runs.
+/// Keeps the link to a peer up, from when it is first wanted, for as long as the loop runs.
 pub(super) async fn keep(of: Rc<EventLoop>, link: Rc<Link>, peer: PeerIndex) {
     loop {
         let changed = link.topology.notified();
-        let Some(address) = of.address_of(peer) else {
+        let Some(address) = of.address_of(peer).filter(|_| of.router.borrow().links()[peer].is_wanted())
+        else {
             changed.await;
             continue;
         };
@@ -114,7 +123,7 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
     let result = tokio::select! {
         biased;
         result = receive(of, link, peer, &stream) => result,
-        error = link_watch::failure(of, peer, &stream) => Err(error),
+        error = link_watch::failure(of, peer, &stream, &link.sent) => Err(error),
         () = stream.lost(&of.bus, || of.address_of(peer)) => {
             Err(io::Error::new(io::ErrorKind::TimedOut, "no answer, and no new connection"))
         }
@@ -275,7 +284,7 @@ pub(super) async fn serve(of: Rc<EventLoop>, connection: Rc<PeerConnection>) {
     let key = connection.key;
     tokio::select! {
         () = run(&of, &connection) => {}
-        () = connection.stream.lost(&of.bus, || of.router.borrow().address_of_caller(key)) => {}
+        () = connection.stream.caller_lost(&of.bus, || of.router.borrow().address_of_caller(key)) => {}
     }
     of.peers.borrow_mut().remove(&key);
     connection.lost.set(true);

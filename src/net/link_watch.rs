@@ -8,6 +8,8 @@ use std::{io, time::Duration};
 
 use tokio::time::timeout;
 
+use tokio::sync::Notify;
+
 use super::EventLoop;
 use crate::{
     bus::{Purpose, Stream},
@@ -24,11 +26,15 @@ const SILENT_CHECKS: u32 = 3;
 /// Time that the second connection may take to open, and then to deliver the answer.
 const PROBE_TIME: Duration = Duration::from_millis(750);
 
-/// Returns the cause when the connection of a link has stopped delivering.
-pub(super) async fn failure(of: &EventLoop, peer: PeerIndex, stream: &Stream) -> io::Error {
+/// Returns the cause when the connection of a link has stopped delivering. Sets no timer until `sent` tells of new bytes on an
+/// idle link.
+pub(super) async fn failure(of: &EventLoop, peer: PeerIndex, stream: &Stream, sent: &Notify) -> io::Error {
     let (mut reads, mut silent) = (stream.reads(), 0);
     let mut is_stalled = false;
     loop {
+        if !of.router.borrow().links()[peer].awaits_notice() {
+            sent.notified().await;
+        }
         ticks::tick(CHECK).await;
         if stream.reads() != reads || !of.router.borrow().links()[peer].awaits_notice() {
             (reads, silent, is_stalled) = (stream.reads(), 0, false);

@@ -598,6 +598,12 @@ impl EventLoop {
                     router.query_clients(origin, query);
                 });
             }
+            Later::Load(query) => {
+                return self.with_router(|router| {
+                    router.begin_turn();
+                    router.query_load(origin, query);
+                });
+            }
             Later::Track(mode) => self.start_tracking(origin, mode).await,
             Later::Feed { reply, client } => {
                 self.with_router(|router| router.complete(origin, reply, LogPositions::new()));

@@ -353,6 +353,7 @@ fn peer_request(id: u32, words: &[&str]) -> Vec<u8> {
         last_attempt,
         is_independent: false,
         trace: crate::router::TraceLevel::Off,
+        for_replica: None,
         command: &command,
     };
     let mut frame = Vec::new();

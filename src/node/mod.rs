@@ -20,6 +20,7 @@ use crate::{
     telemetry::{
         commandlog::{CommandLog, Kind},
         latency::Latency,
+        load::Load,
         stats::Stats,
         tally::Tallies,
     },
@@ -29,6 +30,7 @@ pub mod ack_signal;
 pub mod allocator;
 pub mod allowance;
 pub mod conditions;
+pub mod hot_copies;
 pub mod memory;
 mod overhead;
 pub mod pressure;
@@ -48,6 +50,10 @@ pub struct Node {
     pub started: u64,
     /// Its data.
     pub store: Store,
+    /// Its copies of hot keys of other nodes.
+    pub hot_copies: hot_copies::HotCopies,
+    /// Its load by shard and by key.
+    pub load: Load,
     /// How much memory it uses.
     pub memory: Memory,
     /// The newest topology that the node has applied. Its shards have the roles that this topology gives them.

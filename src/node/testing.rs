@@ -88,6 +88,8 @@ pub(crate) fn node() -> Node {
 pub(crate) fn node_with(settings: crate::config::Settings) -> Node {
     let node = Node {
         id: NodeId([1; 20]),
+        hot_copies: super::hot_copies::HotCopies::new(0),
+        load: crate::telemetry::load::Load::new(SHARDS, 0),
         incarnation: 1.into(),
         clock: Arc::new(Hands { boot: 5_000_000_000.into() }),
         started: 0,

@@ -6,6 +6,8 @@
 
 use std::{fmt, sync::atomic::Ordering, time::Duration};
 
+use ringfort_cluster::lease::BootTime;
+
 use super::{
     exposition::Samples,
     facts::{Facts, NodeFacts, ROLES},
@@ -295,6 +297,48 @@ pub const METRICS: &[Metric] = &[
         "routing_held_requests_total",
         "Requests that had to wait because nobody served their shard.",
         |stats| &stats.held,
+    ),
+    count(
+        "routing_replica_reads_total",
+        "Reads that were answered from a replica, because of READONLY or replica-reads.",
+        |stats| &stats.replica_reads,
+    ),
+    count(
+        "hot_keys_copy_reads_total",
+        "Reads that were answered from the copy of another node's hot key.",
+        |stats| &stats.copy_reads,
+    ),
+    count(
+        "hot_keys_recalls_total",
+        "Read leases that this node has recalled because their keys were to change.",
+        |stats| &stats.recalls,
+    ),
+    gauge("hot_keys_copies", "Copies of other nodes' hot keys that can be read.", |facts| {
+        facts.node.hot_copies.count(BootTime(facts.node.clock.boot())) as f64
+    }),
+    gauge("hot_keys_copy_bytes", "Memory that these copies take.", |facts| {
+        facts.node.hot_copies.bytes() as f64
+    }),
+    gauge(
+        "load_cores",
+        "Estimated CPU time per second for the commands that ran here in the last 15 seconds, without forwarding and replication.",
+        |facts| facts.node.load.rates().total().cost().primary as f64 / 1e9,
+    ),
+    gauge("load_hottest_shard_cores", "The part of that load which the busiest shard has caused.", |facts| {
+        facts.node.load.rates().shards.values().map(|work| work.cost().primary).max().unwrap_or(0) as f64
+            / 1e9
+    }),
+    gauge(
+        "load_hottest_key_requests_per_second",
+        "Requests that ran here for the hottest key, in the last five to ten seconds.",
+        |facts| {
+            facts
+                .node
+                .load
+                .hottest(1, facts.node.clock.boot())
+                .first()
+                .map_or(0.0, |key| key.work.requests as f64)
+        },
     ),
     count(
         "routing_cross_shard_transactions_total",

@@ -4,8 +4,8 @@
 //! - A replica is *in sync* if within the last second it has acknowledged all that was in the log a second before. If
 //!   not, the primary asks to take it off the list. In `sync` mode writes wait until then, so a replica that has stopped
 //!   answering goes earlier, provided that enough others are left.
-//! - *A planned switch*: when the successor that the planner has named is in sync and close behind, the primary seals
-//!   the shard, waits until the successor has acknowledged the last offset, and asks for the new epoch. It unseals only
+//! - *A planned switch*: when the successor that the planner has named is in sync and close behind, the primary recalls
+//!   its read leases, seals the shard, waits until the successor has acknowledged the last offset, and asks for the new epoch. It unseals only
 //!   when a topology has settled the matter. If that takes too long, it asks the council to take the plan back, which
 //!   competes with the switch on the same version.
 //! - *A primary that cannot lead*, because it lacks the log with which its epoch began, resigns, and the leader looks
@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{Member, Offset, ShardChange, ShardId, Step, Topology, Version};
+use ringfort_cluster::{Member, Offset, ShardChange, ShardId, Step, Topology, Version, lease::BootTime};
 
 use crate::{
     node::Node,
@@ -164,6 +164,8 @@ impl Handoff {
                 && self.sealed.len() < SEALED_AT_ONCE
                 && core.adopted <= topology.version
                 && core.copies.0.iter().all(|copy| copy.to != to)
+                && (ringfort_cluster::host::mistake("switch_without_recall")
+                    || core.recall_all(BootTime(now)))
             {
                 debug_assert!(
                     acked(core, to) <= Some(core.log.end()),

@@ -48,7 +48,9 @@ pub fn adopt_some(
         if leads {
             core.acks.lead(topology, agreed, now);
             // A replica may leave the shard before its link has begun to follow it. Outlets are not in the topology.
-            core.log.retain_readers(|reader| agreed.replicas.contains(&reader.node) || !topology.is_alive(reader));
+            core.log.retain_readers(|reader| {
+                agreed.replicas.contains(&reader.node) || !topology.is_alive(reader)
+            });
         } else {
             core.acks.resign();
         }
@@ -173,6 +175,7 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
     shard.core.epoch = agreed.epoch;
     shard.core.role = Role::Primary;
     shard.core.leads_since = version;
+    shard.core.forget_read_leases();
     // Replicas may lack the end of the previous epoch, so reads depend on all of it.
     shard.core.record_unreplicated(false);
     // Writes may come before the replicas have connected.
@@ -298,7 +301,8 @@ mod tests {
     #[test]
     fn progress_on_other_shards_does_not_keep_a_log_beyond_its_budget() {
         let (node, _) = primary_after_a_switch();
-        let link = node.store.throttles.open(testing::info(2).member(), node.store.shards(), u64::MAX >> 1, 0);
+        let link =
+            node.store.throttles.open(testing::info(2).member(), node.store.shards(), u64::MAX >> 1, 0);
         assert!(overfills_log(&node));
         for _ in 0..30 {
             link.note_progress(0);

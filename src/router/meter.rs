@@ -12,6 +12,7 @@ use crate::{
     telemetry::{
         commandlog::{Entry, Kind},
         latency::Event,
+        sampler::Sampler,
         stopwatch::Stopwatch,
         tally::Tally,
     },
@@ -24,6 +25,7 @@ const TRACKED_LIMIT: usize = 256;
 pub(super) struct Meter {
     pub(super) stopwatch: Stopwatch,
     pub(super) tally: Tally,
+    pub(super) sampler: Sampler,
     /// Hits and misses since [`Router::publish_stats`].
     pub(super) lookups: Lookups,
     /// Whether a client runs `MONITOR`, so that every command is measured.
@@ -35,12 +37,15 @@ pub(super) struct Meter {
     /// an atomic addition per request would stall until the CPU has stored that request's bytes.
     pub(super) forwarded: u64,
     pub(super) served_for_peers: u64,
+    /// Reads from copies of hot keys and from replicas since [`Router::publish_stats`].
+    pub(super) copy_reads: u64,
+    pub(super) replica_reads: u64,
     /// Commands since [`Router::publish_stats`], each with its duration in nanoseconds.
     tracked: Vec<(&'static str, u64)>,
 }
 
 impl Meter {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, seed: u64) -> Self {
         Self {
             stopwatch: Stopwatch::default(),
             tally: node.tallies.join(names().len()),
@@ -50,6 +55,9 @@ impl Meter {
             bytes_out: 0,
             forwarded: 0,
             served_for_peers: 0,
+            copy_reads: 0,
+            replica_reads: 0,
+            sampler: Sampler::new(seed),
             tracked: Vec::new(),
         }
     }
@@ -168,6 +176,8 @@ impl Router {
         let counters = [
             (&stats.hits, hits),
             (&stats.misses, misses),
+            (&stats.copy_reads, mem::take(&mut meter.copy_reads)),
+            (&stats.replica_reads, mem::take(&mut meter.replica_reads)),
             (&stats.bytes_in, mem::take(&mut meter.bytes_in)),
             (&stats.bytes_out, mem::take(&mut meter.bytes_out)),
         ];

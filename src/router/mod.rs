@@ -13,6 +13,7 @@
 //! | [`scripts`] | where a script runs; the script cache and libraries |
 //! | [`blocking`] | clients that wait for data or for replicas |
 //! | [`gate`] | output that waits for acknowledgements of replicas |
+//! | [`nearby`] | reads from leased copies of hot keys, and from replicas |
 //! | [`scatter`] | commands that are split among nodes, and not atomic |
 //! | [`copies`] | commands that run on fetched values |
 //! | [`compat`] | what may be used beside nodes of an earlier release |
@@ -30,9 +31,11 @@ mod execution;
 mod forwarding;
 mod gate;
 mod meter;
+mod nearby;
 mod outbox;
 mod request;
 mod routing;
+mod sampling;
 mod scatter;
 mod scripts;
 mod shared;
@@ -53,6 +56,7 @@ use self::{
     forwarding::{Callers, Fence},
     gate::Gate,
     meter::Meter,
+    nearby::Nearby,
     outbox::Outbox,
     request::OwnedRequest,
     routing::{LeaseWatch, Routes, Scheduler, Table},
@@ -62,11 +66,12 @@ use self::{
 };
 pub use self::{
     blocking::{WaitFor, WatermarkSet},
-    execution::{BATCH_LIMIT, Batch, Executed, Seen, is_walk, workers},
+    execution::{BATCH_LIMIT, Batch, Executed, Seen, Single, is_walk, workers},
     forwarding::{
         Flush, ForwardedReply, Links, PeerLink, Publisher, frame, frame::LogPositions, reports_stalled,
     },
     gate::{Need, ReplyRun},
+    nearby::{FromCopy, ReplicaSource},
     outbox::{Completion, Output, PeerCompletion, Stage, Wakeups},
     request::{ReplySlot, ReplyTo, Request},
     routing::{PendingId, Place},
@@ -138,6 +143,7 @@ pub struct Router {
     transactions: Transactions,
     scripts: Scripts,
     copies: Copies,
+    nearby: Nearby,
 }
 
 impl Router {
@@ -150,7 +156,7 @@ impl Router {
             now: Now::of(&*node.clock),
             rng: Dice::new(seed),
             turn: Turn::default(),
-            meter: Meter::new(&node),
+            meter: Meter::new(&node, seed),
             outbox: Outbox::default(),
             routes: Routes::new(node.topology.load_full(), node.store.shards()),
             pending: Table::default(),
@@ -168,6 +174,7 @@ impl Router {
             transactions: Transactions::default(),
             scripts: Scripts::default(),
             copies: Copies::default(),
+            nearby: Nearby::default(),
             node,
         };
         router.update_routes();
@@ -197,6 +204,8 @@ impl Router {
         self.split_old_runs();
         self.watch_lease();
         self.publish_stats();
+        self.advance_load();
+        self.maintain_nearby();
         self.close_departed_links();
         self.maintain_links();
         self.review_gate();

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use ringfort_protocol::OwnedArgs;
 
-use super::{ConnKey, LogPositions, ReplySlot, ReplyTo, Router};
+use super::{ConnKey, LogPositions, PeerLink, ReplySlot, ReplyTo, Router};
 use crate::commands::session::Later;
 
 /// An empty outbox keeps room for this many outputs.
@@ -89,7 +89,7 @@ pub struct Wakeups {
     pub resume: bool,
     /// A log has grown since the last poll.
     pub replicate: bool,
-    /// A link has bytes to send, or is to be closed.
+    /// A link has bytes to send, or is to be connected or closed.
     pub flush_links: bool,
 }
 
@@ -123,6 +123,9 @@ impl Router {
     pub fn poll_output(&mut self) -> Option<Output> {
         // Invalidations must be queued before the replies that follow the change.
         self.announce_changes();
+        if self.node.store.has_recalls() {
+            self.send_recalls();
+        }
         self.outbox.outputs.pop_front().or_else(|| self.poll_peer_reply().map(Output::PeerReply))
     }
 
@@ -139,7 +142,7 @@ impl Router {
             evict: self.execution.is_over_limit(),
             resume: self.has_yielded(),
             replicate: std::mem::take(&mut self.outbox.has_logged),
-            flush_links: self.links.iter().any(|link| link.unsent() > 0 || link.must_close()),
+            flush_links: self.links.iter().any(PeerLink::needs_flush),
         }
     }
 

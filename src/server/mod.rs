@@ -29,6 +29,7 @@ use ringfort_cluster::{
     council::JoinError,
     directory::Directory,
     fatal::Fatal,
+    host::mistake,
     lease::{agent::Agent, clocks::Clocks},
     refusals::Refusals,
 };
@@ -54,6 +55,7 @@ use crate::{
     },
     log,
     net::{self, Phase, balance::Balancer, handshakes},
+    node::hot_copies::HotCopies,
     node::{Node, memory::Memory, snapshots::Snapshots},
     ops::{self, Ops, Watched, login::AtStart},
     replication,
@@ -65,6 +67,8 @@ use crate::{
     scripting::Shelf,
     snapshots,
     store::Store,
+    store::read_leases::READ_LEASE,
+    telemetry::load::Load,
     tls::{self, Demand, Identity},
 };
 
@@ -316,6 +320,10 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     // This comes after the bus is served, since all nodes of the cluster may be coming back, and need each other's
     // answers.
     if comes_back.is_some() {
+        // A new incarnation ends the lease of the last one at once, so the read leases of that one must be over first.
+        if council.topology().load().nodes.len() != 1 && !mistake("restart_within_read_lease") {
+            tokio::time::sleep(READ_LEASE.saturating_sub(Duration::from_nanos(clock.boot() - started))).await;
+        }
         match council.rejoin(&addresses, &info).await {
             // If no address helps, the node finds the cluster by its own log.
             Ok(_) | Err(JoinError::Nobody(_)) => {}
@@ -355,6 +363,8 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
         incarnation: info.incarnation.0.into(),
         clock,
         started,
+        hot_copies: HotCopies::new(store.hash_seed),
+        load: Load::new(store.shards(), started),
         memory: Memory::new(),
         store,
         topology: Arc::new(ArcSwap::from_pointee(Topology::unfounded())),

@@ -7,6 +7,7 @@
 mod assembly;
 mod deliveries;
 mod footprint;
+mod nearby;
 mod order;
 mod output;
 mod queue;
@@ -40,6 +41,7 @@ use crate::{
         reply::Mark,
         session::{Later, SessionHandler},
     },
+    router::Single,
     router::{
         Batch, Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen,
         Stage, TraceLevel, WaitFor, is_walk,
@@ -124,6 +126,8 @@ pub struct Session {
     told: Option<&'static Command>,
     /// The number of the pattern that allowed it to use its last key.
     allowed_by: usize,
+    /// Reads in a row that could not use a copy, because they would have overtaken an earlier request.
+    blocked_reads: u16,
 }
 
 impl Session {
@@ -153,6 +157,7 @@ impl Session {
             last: None,
             told: None,
             allowed_by: 0,
+            blocked_reads: 0,
         }
     }
 
@@ -494,7 +499,7 @@ impl Session {
             && !self.queues(command)
             && self.group.is_none()
         {
-            self.postponed = self.needs_all_replies(command, seen.args, router);
+            self.postponed = self.take_drain() || self.needs_all_replies(command, seen.args, router);
             if self.postponed || self.awaits_messages(command, seen.args, router) {
                 return false;
             }
@@ -708,7 +713,11 @@ impl Session {
                     conn: self.key,
                     reply_slot: self.output.reserve_slot(discard, command, 0),
                 };
-                router.run_control(origin, args.into());
+                match commands::load::operator_query(command, args, &self.client, self.output.ready().resp) {
+                    None => router.run_control(origin, args.into()),
+                    Some(Ok(query)) => router.query_load(origin, query),
+                    Some(Err(error)) => router.fail(origin, &error),
+                }
             }
             _ => return self.run_on_data(command, seen, discard, router),
         }
@@ -806,6 +815,17 @@ impl Session {
                 Executed::NotServing => place = Place::Wait,
                 Executed::Waits => {}
             }
+        }
+        if let (Place::Peer(primary), Run::Data(handler), &[key]) = (place, command.run, &keys[..])
+            && command.flags.has(Flags::READONLY)
+            && !is_deferred
+            && self.read_copy(
+                &Single { command, handler, args, key, db: request.db, silent: request.silent },
+                primary,
+                router,
+            )
+        {
+            return false;
         }
         let reply_slot = self.leave_ordered_reply_slot(position, discard, command, seen.len);
         if let Some(interest) = interest {

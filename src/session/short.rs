@@ -2,14 +2,15 @@
 //!
 //! The general path ([`Session::command`]) checks the state of the session and the node per command; here it is checked
 //! once for many commands. Both paths have the same results: replies, effects, order, and all that is counted and
-//! logged. A command that the short path does not take has left no trace, and takes the general path.
+//! logged. Only the short path uses `replica-reads`. A command that the short path does not take has left no trace, and takes the general path.
 
+use ringfort_cluster::{Epoch, Offset};
 use ringfort_protocol::Args;
 
-use super::Session;
+use super::{Session, nearby::Source};
 use crate::{
     clients::{PortKind, Replies},
-    commands::{Command, access, error::is_error},
+    commands::{Command, Flags, access, error::is_error},
     router::{ForwardedReply, PeerIndex, ReplyRun, Router, Seen},
     store::Key,
 };
@@ -49,31 +50,60 @@ impl Session {
         if self.may_have_to_wait(command, router) {
             return false;
         }
-        let Some(peer) = router.run_to_owner(key, seen.len) else {
+        let Some(owner) = router.owner_of_key(key) else {
             return self.run_short(command, seen, run, router);
         };
         if let Some(run) = run.take() {
             self.hold_run(run, router);
         }
-        self.forward_short(command, seen, key, peer, router)
+        let read =
+            seen.single(self.client.db, self.client.no_touch).filter(|_| command.flags.has(Flags::READONLY));
+        if let Some(read) = read {
+            if self.must_drain() {
+                return false;
+            }
+            let mark = self.output.tail().mark();
+            match self.read_nearby(&read, owner, router) {
+                Source::Here => {
+                    self.last = Some(command);
+                    self.account(command, seen, mark, false, router);
+                    return true;
+                }
+                Source::Replica(peer, written)
+                    if self.forward_short(command, seen, key, peer, Some(written), router) =>
+                {
+                    return true;
+                }
+                Source::Replica(..) | Source::Primary => {}
+            }
+        }
+        // A client that has sent READONLY may read here, on the general path.
+        !self.client.readonly && self.forward_short(command, seen, key, owner, None, router)
     }
 
-    /// Forwards a command in the run of the link to `peer`, unless it has to wait, to be redirected, or may be read here.
+    /// Forwards a command in the run of the link to `peer`, unless it has to wait or to be redirected.
     fn forward_short(
         &mut self,
         command: &'static Command,
         seen: &Seen<'_>,
         key: Key<'_>,
         peer: PeerIndex,
+        for_replica: Option<(Epoch, Offset)>,
         router: &mut Router,
     ) -> bool {
-        if self.client.door != PortKind::Client || self.client.readonly {
+        if self.client.door != PortKind::Client || !router.has_room_in_run(peer, seen.len) {
             return false;
         }
         let request = self.request(command, seen.args);
         let position = self.position(&request, &[key], router);
         if self.must_defer(position, &[key], router)
-            || !router.forward_in_run((self.key, self.output.next_reply_slot()), &request, key, peer)
+            || !router.forward_in_run(
+                (self.key, self.output.next_reply_slot()),
+                &request,
+                key,
+                peer,
+                for_replica,
+            )
         {
             return false;
         }

@@ -69,6 +69,16 @@ impl Writes {
         }
     }
 
+    /// A position that covers the writes to a shard which a replica may lack.
+    pub fn newest_in(&mut self, shard: ShardId) -> (Epoch, Offset) {
+        if !self.recent.is_empty() {
+            self.sort_in();
+        }
+        let end = self.sorted.partition_point(|known| known.0 <= shard);
+        let newest = self.sorted[..end].last().filter(|known| known.0 == shard);
+        newest.map_or((Epoch(0), Offset(0)), |known| (known.1, known.2))
+    }
+
     /// Notes the error that a command was answered with: it may say that the outcome of a write is unknown.
     pub fn note_error(&mut self, reply: &[u8]) {
         if reply.starts_with(b"-UNKNOWN") {

@@ -6,6 +6,7 @@ use super::{
     key::Key,
     ordered::{Ordered, Pos},
     shard::Place,
+    sizes::Histogram,
 };
 
 /// One database of a shard.
@@ -15,6 +16,7 @@ pub(super) struct Database {
     /// One for each slot of the shard.
     pub(super) tables: Box<[Ordered<Spot>]>,
     pub(super) heap: Heap,
+    pub(super) sizes: Histogram,
 }
 
 impl Database {
@@ -23,7 +25,11 @@ impl Database {
 
     /// An empty one.
     pub(super) fn new(slots: u16) -> Self {
-        Self { tables: (0..slots).map(|_| Ordered::default()).collect(), heap: Heap::default() }
+        Self {
+            tables: (0..slots).map(|_| Ordered::default()).collect(),
+            heap: Heap::default(),
+            sizes: Histogram::default(),
+        }
     }
 
     /// Finds a key in the table of its slot.
@@ -51,7 +57,9 @@ impl Database {
     ) -> ((usize, usize), R) {
         let spot = self.tables[usize::from(place.table)].get_mut(place.pos);
         let before = self.heap.weight(spot.at);
+        let class = Entry::new(spot, &self.heap).size_class();
         let result = change(&mut self.heap, spot);
+        self.sizes.change(class, Entry::new(spot, &self.heap).size_class());
         ((before, self.heap.weight(spot.at)), result)
     }
 
@@ -64,7 +72,7 @@ impl Database {
     /// first table; `hashed` finds the slot and the hash of a key.
     #[cold]
     pub(super) fn compact(&mut self, first_slot: u16, hashed: impl Fn(&[u8]) -> Key<'_>) {
-        let Self { tables, heap } = self;
+        let Self { tables, heap, .. } = self;
         heap.compact(|key, old, new| {
             let key = hashed(key);
             let table = &mut tables[usize::from(key.slot - first_slot)];

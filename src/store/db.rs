@@ -759,6 +759,8 @@ impl<'k> Edit<'_, 'k> {
             if self.shard.core.undo.is_some() {
                 self.shard.save(self.db, self.key, self.place);
             }
+            // Writes have waited for the recall already. This keeps any other change from being hidden by renewals.
+            self.shard.core.recall_unclaimed(self.key.hash);
             self.shard.core.note_change(self.db, self.key);
             self.shard.core.touch(self.db, self.key, self.place.is_some(), By::Command);
         }

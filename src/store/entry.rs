@@ -8,6 +8,7 @@ use super::{
     item::Item,
     objects::hash::Hash,
     ordered,
+    sizes::SizeClass,
     value::{Encoding, Object, Value},
 };
 
@@ -99,6 +100,11 @@ impl<'s> Entry<'s> {
             Some(encoding) => Value::Packed(encoding, self.item.value),
             None => Value::of(self.object().expect("an item without an encoding has an object")),
         }
+    }
+
+    #[inline]
+    pub(super) fn size_class(&self) -> SizeClass {
+        self.value().size_class()
     }
 
     pub(super) fn object(&self) -> Option<&'s Object> {

@@ -313,6 +313,9 @@ impl Shard {
         }
         let Some(database) = self.databases[usize::from(db)].as_deref() else { return false };
         let Some(place) = candidate.place(database, self.first_slot) else { return false };
+        if !self.core.recall_unclaimed(hash) {
+            return false;
+        }
         let entry = database.entry(place);
         // A deadline may be taken away without a use.
         let is_undated = policy.is_volatile() && entry.deadline().is_none();

@@ -18,6 +18,7 @@ use super::{
     key::Key,
     ordered::{Item, Sweep},
     shard::{Core, DATABASES, SPOT, Shard},
+    sizes::Histogram,
     value::Object,
 };
 
@@ -110,11 +111,11 @@ impl Shard {
         budget: &mut usize,
         fields: &mut usize,
     ) -> Option<SweepPosition> {
-        let Database { tables, heap } = self.databases[usize::from(from.db)].as_deref_mut()?;
+        let Database { tables, heap, sizes } = self.databases[usize::from(from.db)].as_deref_mut()?;
         let (core, db) = (&mut self.core, from.db);
         let mut page = from.page;
         for (table, slot) in (from.table..tables.len()).zip(self.first_slot + from.table as u16..) {
-            let mut sweep = Expired { core, heap, now, db, slot, fields };
+            let mut sweep = Expired { core, heap, sizes, now, db, slot, fields };
             if let Some(page) = tables[table].sweep(page, budget, &mut sweep) {
                 return Some(SweepPosition { db, table, page });
             }
@@ -128,6 +129,7 @@ impl Shard {
 struct Expired<'a> {
     core: &'a mut Core,
     heap: &'a mut Heap,
+    sizes: &'a mut Histogram,
     now: u64,
     db: u8,
     slot: u16,
@@ -140,7 +142,7 @@ impl Expired<'_> {
     /// any.
     fn take_fields(&mut self, spot: &Spot) -> bool {
         let (core, db) = (&mut *self.core, self.db);
-        let before = self.heap.weight(spot.at);
+        let (before, class) = (self.heap.weight(spot.at), Entry::new(spot, self.heap).size_class());
         let Some(Object::Hash(hash)) = self.heap.object_mut(spot.at) else { return false };
         let gone = hash.take_due(self.now, *self.fields);
         if gone.is_empty() {
@@ -149,6 +151,7 @@ impl Expired<'_> {
         *self.fields -= gone.len();
         let entry = Entry::new(spot, self.heap);
         core.charge(db, before, entry.heap_bytes());
+        self.sizes.change(class, entry.size_class());
         core.count_expired(Expiry::Fields(gone.len()));
         let key = key_of(&entry, self.slot);
         core.touch(db, key, true, By::Fields { all: false });
@@ -200,6 +203,7 @@ impl Sweep<Spot> for Expired<'_> {
         let entry = Entry::new(&spot, self.heap);
         core.charge(db, entry.heap_bytes() + SPOT, 0);
         core.keys -= 1;
+        self.sizes.remove(entry.size_class());
         core.count_deadline(Position { slot: self.slot, db, hash: spot.hash() }, entry.deadline(), None);
         let over = entry.over(self.now);
         core.count_expired(over);

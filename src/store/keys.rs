@@ -48,7 +48,7 @@ impl Shard {
         now: u64,
         mut visit: impl FnMut(&[u8], Value<'_>),
     ) -> (usize, Option<Point>) {
-        let Some(Database { tables, heap }) = self.database(db) else { return (0, None) };
+        let Some(Database { tables, heap, .. }) = self.database(db) else { return (0, None) };
         let mut visited = 0;
         let next = tables[usize::from(from.slot - self.first_slot)].scan(from.hash, count, |spot| {
             let entry = Entry::new(spot, heap);

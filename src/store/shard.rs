@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use ringfort_cluster::{Epoch, ShardId, Version};
+use ringfort_cluster::{Epoch, ShardId, Version, lease::BootTime};
 use smallvec::SmallVec;
 
 use super::{
@@ -21,6 +21,7 @@ use super::{
     entry::{Entry, Spot},
     expiry::Rounds,
     feed::{Feed, Touched},
+    freshness::Freshness,
     heap::{Content, Heap, Replaced},
     key::Key,
     log::Log,
@@ -29,6 +30,7 @@ use super::{
     outlook::MemoryEstimate,
     packed,
     quota::Quota,
+    read_leases::ReadLeases,
     s3fifo::Admission,
     slot_rules::ShardRules,
     throttle::Meter,
@@ -36,7 +38,7 @@ use super::{
     trash::Dropped,
     undo::Undo,
     unreplicated::Unreplicated,
-    value::Object,
+    value::{Object, Value},
     waiting::Waiting,
 };
 
@@ -89,6 +91,8 @@ pub struct Core {
     pub log: Log,
     /// The epoch of the data: [`Log::end`] is a position in the log of this epoch.
     pub epoch: Epoch,
+    /// The read leases that other nodes hold on its keys; `None` if there are none.
+    pub(super) read_leases: Option<Box<ReadLeases>>,
     /// The copy follows no epoch below this one: a copy promises that to a leader that looks for a new primary.
     pub refuses_below: Epoch,
     /// The version of the topology by which a primary made or fed this copy. An older topology may not know of the copy
@@ -144,6 +148,8 @@ pub struct Core {
     pub(super) is_wasteful: bool,
     /// Emptied tables, which another thread is to drop.
     pub(super) cleared: Vec<Cleared>,
+    /// How stale it may be as a replica.
+    pub(super) freshness: Freshness,
 }
 
 /// Where an entry is, until the shard is next changed.
@@ -244,6 +250,8 @@ impl Shard {
             undo: None,
             is_wasteful: false,
             cleared: Vec::new(),
+            read_leases: None,
+            freshness: Freshness::default(),
         };
         let mut databases: [_; DATABASES as usize] = Default::default();
         databases[0] = Some(Box::new(Database::new(slots)));
@@ -311,8 +319,10 @@ impl Shard {
         let database = self.database_mut(db);
         let at = database.heap.add(key.bytes, deadline, content);
         let bytes = database.heap.weight(at);
+        let spot = Spot::new(key.hash, at, clock);
+        database.sizes.add(Entry::new(&spot, &database.heap).size_class());
         let spots = &mut database.tables[usize::from(table)];
-        let pos = spots.insert(Spot::new(key.hash, at, clock));
+        let pos = spots.insert(spot);
         let fullest = spots.len().max(self.fullest.get());
         self.fullest.set(fullest);
         let place = Place { table, pos };
@@ -328,8 +338,9 @@ impl Shard {
     /// Removes a key. Returns its value if that is a large one.
     pub(super) fn remove(&mut self, db: u8, place: Place) -> Option<Box<Object>> {
         let entry = self.entry(db, place);
-        let (bytes, deadline) = (entry.heap_bytes(), entry.deadline());
+        let (bytes, deadline, class) = (entry.heap_bytes(), entry.deadline(), entry.size_class());
         let database = self.database_mut(db);
+        database.sizes.remove(class);
         let spot = database.tables[usize::from(place.table)].remove(place.pos);
         let object = database.heap.remove(spot.at);
         self.core.charge(db, bytes + SPOT, 0);
@@ -369,12 +380,14 @@ impl Shard {
         content: Content<'_>,
     ) -> Option<Box<Object>> {
         let is_object = matches!(content, Content::Object(_));
-        let Database { tables, heap } = self.database_mut(db);
+        let Database { tables, heap, sizes } = self.database_mut(db);
         let spot = tables[usize::from(place.table)].get_mut(place.pos);
+        let class = Entry::new(spot, heap).size_class();
         let Replaced { at, deadline: old, bytes, object } =
             heap.replace(spot.at, key.bytes, deadline, content);
         spot.at = at;
         spot.clock.set(clock);
+        sizes.change(class, Entry::new(spot, heap).size_class());
         self.core.charge(db, bytes.0, bytes.1);
         self.core.count_deadline(Position { slot: key.slot, db, hash: key.hash }, old, deadline);
         if deadline.is_some() || is_object {
@@ -388,8 +401,8 @@ impl Shard {
     pub(super) fn splice(&mut self, db: u8, place: Place, cut: Range<usize>, with: &[&[u8]]) {
         if with.iter().map(|piece| piece.len()).sum::<usize>() == cut.len() {
             let database = self.database_mut(db);
-            let at = database.spot(place).at;
-            return database.heap.overwrite(at, cut.start, with);
+            database.change(place, |heap, spot| heap.overwrite(spot.at, cut.start, with));
+            return;
         }
         self.change(db, place, |heap, spot| spot.at = heap.splice(spot.at, cut, with));
     }
@@ -420,8 +433,10 @@ impl Shard {
         let at = database.spot(place).at;
         let object = database.heap.object_mut(at)?;
         let (bytes, soonest) = (object.heap_bytes(), object.soonest());
+        let class = Value::of(object).size_class();
         let result = change(object);
         let (bytes_now, is_sooner) = (object.heap_bytes(), object.soonest() < soonest);
+        database.sizes.change(class, Value::of(object).size_class());
         self.core.charge(db, bytes, bytes_now);
         if is_sooner {
             self.note_soonest(db, place);
@@ -494,6 +509,7 @@ impl Shard {
         let range = db.map_or(0..DATABASES, |db| db..db + 1);
         let mut cleared = Vec::new();
         self.core.dated = None;
+        self.core.recall_all(BootTime::NEVER);
         for db in range {
             let fresh = (db == 0).then(|| Box::new(Database::new(self.slots)));
             let Some(database) = std::mem::replace(&mut self.databases[usize::from(db)], fresh) else {
@@ -568,13 +584,13 @@ impl Shard {
         &self,
         from: Position,
         count: usize,
-        mut visit: impl FnMut(u8, &[u8], super::value::Value<'_>, Option<u64>),
+        mut visit: impl FnMut(u8, &[u8], Value<'_>, Option<u64>),
     ) -> Option<Position> {
         self.walk(from, count, |db, entry| visit(db, entry.key(), entry.value(), entry.deadline()))
     }
 
     /// The value of a key and its deadline, even if it has expired.
-    pub fn find_for_copy(&self, db: u8, key: &[u8]) -> Option<(super::value::Value<'_>, Option<u64>)> {
+    pub fn find_for_copy(&self, db: u8, key: &[u8]) -> Option<(Value<'_>, Option<u64>)> {
         let entry = self.entry(db, self.lookup(db, self.key(key))?);
         Some((entry.value(), entry.deadline()))
     }

@@ -35,6 +35,11 @@ impl ShardSet {
         self.0[usize::from(shard.0 / 64)].load(Ordering::Relaxed) & (1 << (shard.0 % 64)) != 0
     }
 
+    /// Its shards in ascending order.
+    pub fn to_vec(&self) -> Vec<ShardId> {
+        shards_in(&self.0.iter().map(|word| word.load(Ordering::Acquire)).collect::<SmallVec<[_; 4]>>())
+    }
+
     /// Empties the set, and returns its shards in ascending order.
     pub fn take(&self) -> Vec<ShardId> {
         shards_in(&self.0.iter().map(take_word).collect::<Vec<_>>())

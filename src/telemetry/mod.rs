@@ -2,8 +2,12 @@
 
 pub mod commandlog;
 pub mod cross_shard;
+pub mod hotkeys;
 pub mod latency;
+pub mod load;
+pub mod sampler;
 pub mod slot_patterns;
 pub mod stats;
 pub mod stopwatch;
 pub mod tally;
+mod top;

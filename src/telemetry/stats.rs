@@ -80,6 +80,12 @@ stats! {
     served_for_peers;
     /// Requests that waited for a shard to get a primary.
     held;
+    /// Reads that were answered from the copy of a hot key.
+    copy_reads;
+    /// Reads that were answered from a replica because of `replica-reads`.
+    replica_reads;
+    /// Read leases that this node has recalled.
+    recalls;
     /// Scripts and transactions with keys in several shards that this node has coordinated and committed.
     cross_shard_transactions;
     /// Keys that have expired.

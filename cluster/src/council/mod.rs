@@ -31,6 +31,7 @@ mod duplicates;
 mod fencing;
 mod file;
 mod latency;
+mod learners;
 mod log;
 mod machine;
 mod network;
@@ -219,7 +220,7 @@ impl Council {
         let raft = Raft::new(node.raft_id(), config, links.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|fatal| Fatal::Raft(fatal.to_string()))?;
         let (tell, status) = watch::channel(Status::of(&raft.metrics().borrow_watched()));
-        let watcher = host::spawn(watch_raft(raft.clone(), log.clone(), tell));
+        let watcher = host::spawn(watch_raft(raft.clone(), log.clone(), links.learners.clone(), tell));
         let heart = host::spawn(send_heartbeats(raft.clone(), node, status.clone()));
         let under_way = Semaphore::new(PROPOSALS_LIMIT);
         let wall_ms = settings.wall_ms;
@@ -387,6 +388,14 @@ fn leads_nobody(metrics: &RaftMetrics<Types>) -> bool {
     metrics.current_leader == Some(metrics.id) && members.eq([metrics.id])
 }
 
+/// Whether this node neither votes nor leads, so that no election or heartbeat of its own is ever due.
+fn only_learns(metrics: &RaftMetrics<Types>) -> bool {
+    let configurations =
+        [metrics.membership_config.membership(), metrics.committed_membership_config.membership()];
+    let votes = configurations.iter().any(|members| members.voter_ids().any(|id| id == metrics.id));
+    !votes && metrics.current_leader != Some(metrics.id)
+}
+
 /// Whether what this node has applied reaches the configuration before its newest one. A configuration is written only
 /// when the one before it is committed.
 fn is_settled(metrics: &RaftMetrics<Types>) -> bool {
@@ -417,20 +426,25 @@ impl Configuration {
 }
 
 /// Publishes Raft's status, has a snapshot made when the log's file fills up, and stops Raft's clock while this node
-/// leads nobody but itself.
+/// leads nobody but itself, or only learns.
 ///
 /// It must not ask Raft anything each time: Raft publishes its metrics anew after each question, so the two would keep
 /// each other busy for ever.
-async fn watch_raft(raft: Raft, log: Log, tell: watch::Sender<Status>) {
+async fn watch_raft(raft: Raft, log: Log, learners: learners::Learners, tell: watch::Sender<Status>) {
     let mut metrics = raft.metrics();
+    learners.update(&metrics.borrow_watched());
     loop {
-        let (seen, behind, alone) = {
+        let (seen, behind, needs_clock) = {
             let metrics = metrics.borrow_watched();
             let index = |id: &Option<types::LogId>| id.map_or(0, |id| id.index);
             let behind = index(&metrics.last_applied).saturating_sub(index(&metrics.snapshot));
-            (Status::of(&metrics), behind, leads_nobody(&metrics))
+            let seen = Status::of(&metrics);
+            if seen.configuration.version != tell.borrow().configuration.version {
+                learners.update(&metrics);
+            }
+            (seen, behind, !leads_nobody(&metrics) && !only_learns(&metrics))
         };
-        raft.runtime_config().tick(!alone);
+        raft.runtime_config().tick(needs_clock);
         tell.send_if_modified(|status| {
             let changed = *status != seen;
             *status = seen;

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     backoff::Backoff,
+    learners::{Accepted, Heartbeat, Learners},
     machine::Published,
     propose::ProposeError,
     types::{LogId, Peer, Raft, Runtime, Snapshot, SnapshotMeta, Types, Vote, format_of},
@@ -205,6 +206,7 @@ pub(super) struct Links {
     /// Whether this node grants itself what Raft asks of the others.
     stands_in: Arc<AtomicBool>,
     backoff: Arc<Backoff>,
+    pub(super) learners: Learners,
 }
 
 /// While this value exists, the node stands in for all others.
@@ -231,6 +233,7 @@ impl Links {
             generation: Arc::new(generation),
             stands_in: Arc::default(),
             backoff,
+            learners: Learners::default(),
         }
     }
 
@@ -268,7 +271,7 @@ impl RaftNetworkFactory<Types> for Links {
     type Network = Link;
 
     async fn new_client(&mut self, _: u64, peer: &Peer) -> Link {
-        Link { links: self.clone(), peer: peer.clone(), confirmed: None }
+        Link { links: self.clone(), peer: peer.clone(), confirmed: None, accepted: Accepted::default() }
     }
 }
 
@@ -278,6 +281,7 @@ pub(super) struct Link {
     peer: Peer,
     /// The last entry of the log that the node has confirmed on this link.
     confirmed: Option<LogId>,
+    accepted: Accepted,
 }
 
 impl Link {
@@ -331,12 +335,15 @@ impl RaftNetworkV2<Types> for Link {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if self.links.stands_in() {
+        let (heartbeat, to) = (Heartbeat::of(&request), self.peer.node.raft_id());
+        let is_repeated = |heartbeat| self.accepted.covers(heartbeat, to, &self.links.learners);
+        if self.links.stands_in() || heartbeat.as_ref().is_some_and(is_repeated) {
             return Ok(AppendEntriesResponse::Success);
         }
         let prev = request.prev_log_id;
         let last = request.entries.last().map(RaftEntry::log_id).or(prev);
         let answer = self.rpc(Request::Append(request), APPEND_LIMIT, take!(Append)).await?;
+        self.accepted.set(heartbeat.filter(|_| matches!(answer, AppendEntriesResponse::Success)));
         if self.note_confirmed(prev, last, &answer) {
             tracing::error!(
                 node = %self.peer.node,

@@ -2,5 +2,6 @@
 
 mod capacity;
 mod converging;
+mod load;
 mod model;
 mod placing;

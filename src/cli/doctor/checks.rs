@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::{capacity, degradation, durability, memory};
+use super::{capacity, degradation, durability, load, memory};
 use crate::control::{
     report::Report,
     status::{NodeStatus, Status},
@@ -88,6 +88,8 @@ const CHECKS: &[Check] = &[
     certificate,
     memory::overbooked,
     memory::unlimited,
+    load::busy_node,
+    load::few_shards,
     capacity::unequal_limits,
     capacity::unequal_zones,
     capacity::unequal_shares,
@@ -428,6 +430,7 @@ pub(super) mod tests {
                 has_old_secret: false,
                 certificate: Some(90 * 86_400),
                 skews_ms: nodes.iter().map(|node| (node.id.clone(), -3)).collect(),
+                load_ns: None,
                 cross_shard: None,
             };
             Patient { node: node.clone(), report: Ok(report) }

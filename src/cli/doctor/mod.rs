@@ -4,6 +4,7 @@ mod capacity;
 mod checks;
 mod degradation;
 mod durability;
+mod load;
 mod memory;
 mod slot_rule;
 

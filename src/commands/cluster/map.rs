@@ -119,6 +119,45 @@ impl<'t> Map<'t> {
         first
     }
 
+    /// All slots in order. Each range has all nodes as its replicas that replicate any shard of its primary.
+    ///
+    /// valkey-glide keeps one list of replicas for each primary, and one role for each address. So it gets these lists, with the
+    /// [client ports](Self::client_endpoint) of the replicas. There a node reads from its own replica if it has one, and
+    /// forwards the read otherwise.
+    pub(super) fn ranges_with_common_replicas(&self) -> Vec<Range> {
+        let mut ranges = self.ranges();
+        let mut common: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        ranges.iter().for_each(|range| common.entry(range.primary).or_default().extend(range.readable()));
+        ranges.dedup_by(|later, earlier| {
+            let is_same = later.primary == earlier.primary;
+            if is_same {
+                earlier.slots = *earlier.slots.start()..=*later.slots.end();
+            }
+            is_same
+        });
+        for range in &mut ranges {
+            range.replicas = common[&range.primary].iter().map(|node| (*node, Health::Online)).collect();
+        }
+        ranges
+    }
+
+    /// Like [`Map::endpoint`], with the port for any client.
+    pub(super) fn client_endpoint(&self, node: &NodeId) -> (String, u16) {
+        let (host, port) = self.endpoint(node);
+        let address = self.topology.nodes.get(node).map(|node| &node.info.address);
+        (
+            host,
+            address.map_or(port, |address| {
+                if self.tls && address.tls_port > 0 { address.tls_port } else { address.client_port }
+            }),
+        )
+    }
+
+    /// The zone of a node, if it has one.
+    pub(super) fn zone(&self, node: &NodeId) -> Option<&str> {
+        self.topology.nodes.get(node).map(|node| node.info.zone.as_str()).filter(|zone| !zone.is_empty())
+    }
+
     /// All slots, grouped by the nodes that serve them.
     pub(super) fn groups(&self) -> Vec<Group> {
         let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();

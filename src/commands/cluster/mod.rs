@@ -173,7 +173,7 @@ const HELP: &[&str] = &[
     "    <id> <ip:port@bus-port> <flags> <primary> <ping> <pong> <epoch> <link> <slot> ...",
     "REPLICAS <node-id>",
     "    Tell the nodes that hold replicas of the slots of <node-id>.",
-    "SLOT-STATS SLOTSRANGE <first> <last> | ORDERBY KEY-COUNT [LIMIT <count>] [ASC | DESC]",
+    "SLOT-STATS SLOTSRANGE <first> <last> | ORDERBY <metric> [LIMIT <count>] [ASC | DESC]",
     "    Tell how many keys the slots have that this node serves.",
     "SHARDS",
     "    Tell which nodes serve which slots, and their health.",
@@ -185,7 +185,7 @@ const HELP: &[&str] = &[
 ];
 
 fn set_readonly(cx: &mut SessionCx<'_>, readonly: bool) -> Result<(), CommandError> {
-    cx.client.readonly = readonly && cx.client.door == PortKind::Cluster;
+    cx.client.readonly = readonly && (cx.client.door == PortKind::Cluster || is_glide(cx));
     cx.out.ok();
     Ok(())
 }
@@ -204,25 +204,44 @@ fn with_map(cx: &mut SessionCx<'_>, tell: impl FnOnce(&Map<'_>, &mut Reply)) {
 }
 
 fn slots(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
+    let is_glide = is_glide(cx);
     with_map(cx, |map, out| {
-        let ranges = map.ranges_primaries_first();
+        let ranges = if is_glide { map.ranges_with_common_replicas() } else { map.ranges_primaries_first() };
         out.array(ranges.len());
         for range in ranges {
             let replicas: Vec<NodeId> = range.readable().collect();
             out.array(3 + replicas.len());
             out.int((*range.slots.start()).into());
             out.int((*range.slots.end()).into());
-            for node in std::iter::once(range.primary).chain(replicas) {
-                let (host, port) = map.endpoint(&node);
-                out.array(4);
-                out.bulk(host.as_bytes());
-                out.int(port.into());
-                out.bulk(node.to_string().as_bytes());
-                out.map(0);
+            slots_node(map, out, &range.primary, map.endpoint(&range.primary));
+            for node in &replicas {
+                slots_node(
+                    map,
+                    out,
+                    node,
+                    if is_glide { map.client_endpoint(node) } else { map.endpoint(node) },
+                );
             }
         }
     });
     Ok(())
+}
+
+/// Whether the client is valkey-glide, which gets [a map of its own](Map::ranges_with_common_replicas).
+fn is_glide(cx: &SessionCx<'_>) -> bool {
+    cx.client.shared.texts().lib_name.starts_with("Glide")
+}
+
+fn slots_node(map: &Map<'_>, out: &mut Reply, node: &NodeId, (host, port): (String, u16)) {
+    out.array(4);
+    out.bulk(host.as_bytes());
+    out.int(port.into());
+    out.bulk(node.to_string().as_bytes());
+    out.map(map.zone(node).iter().len());
+    if let Some(zone) = map.zone(node) {
+        out.bulk(b"availability-zone");
+        out.bulk(zone.as_bytes());
+    }
 }
 
 fn shards(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
@@ -254,7 +273,7 @@ fn shard_node(map: &Map<'_>, out: &mut Reply, node: &NodeId, role: &str, health:
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
     };
-    out.map(7 + usize::from(tls_port > 0));
+    out.map(7 + usize::from(tls_port > 0) + map.zone(node).iter().len());
     pair(out, "id", &node.to_string());
     out.bulk(b"port");
     out.int(port.into());
@@ -269,6 +288,9 @@ fn shard_node(map: &Map<'_>, out: &mut Reply, node: &NodeId, role: &str, health:
     out.bulk(b"replication-offset");
     out.int(0);
     pair(out, "health", health.name());
+    if let Some(zone) = map.zone(node) {
+        pair(out, "availability-zone", zone);
+    }
 }
 
 fn nodes(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {

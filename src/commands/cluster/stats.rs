@@ -1,4 +1,4 @@
-//! CLUSTER SLOT-STATS: the number of keys in each slot that this node serves.
+//! CLUSTER SLOT-STATS: the keys of each slot that this node serves and, with `cluster-slot-stats-enabled`, its load.
 
 use std::cmp::Reverse;
 
@@ -15,7 +15,7 @@ use crate::{
 
 pub(super) const SLOT_STATS: Command = Command {
     name: "slot-stats",
-    summary: "Tells how many keys the slots have that this node serves",
+    summary: "Returns the keys, CPU time and traffic of the slots that this node serves",
     group: Group::Cluster,
     since: "8.1.0",
     complexity: "O(N) where N is the total number of slots based on arguments. O(N*log(N)) with ORDERBY subcommand.",
@@ -27,6 +27,16 @@ pub(super) const SLOT_STATS: Command = Command {
 
 /// The maximum LIMIT.
 const MOST: i64 = ringfort_cluster::SLOTS as i64;
+
+/// The metrics in the order of the reply. All but the first need `cluster-slot-stats-enabled`.
+const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
+
+/// A slot, and its value for each of [`METRICS`].
+type Row = (u16, [u64; 4]);
+
+fn metrics(cx: &SessionCx<'_>) -> &'static [&'static str] {
+    if cx.node.config.load().slot_stats { &METRICS } else { &METRICS[..1] }
+}
 
 fn slot_stats(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let form = args.at(2);
@@ -48,21 +58,26 @@ fn slot_stats(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError
         return Err(CommandError::other(text));
     };
     cx.out.array(stats.len());
-    for (slot, keys) in stats {
+    let metrics = metrics(cx);
+    for (slot, values) in stats {
         cx.out.array(2);
         cx.out.int(slot.into());
-        cx.out.map(1);
-        cx.out.bulk(b"key-count");
-        cx.out.count(keys);
+        cx.out.map(metrics.len());
+        for (name, value) in metrics.iter().zip(values) {
+            cx.out.bulk(name.as_bytes());
+            cx.out.int(value.cast_signed());
+        }
     }
     Ok(())
 }
 
-fn ordered(cx: &SessionCx<'_>, args: Args<'_>) -> Result<Vec<(u16, usize)>, CommandError> {
-    if !is(args.at(3), "key-count") {
-        let text = "ERR Unrecognized sort metric for ORDERBY. The supported metric is: key-count.";
-        return Err(CommandError::other(text));
-    }
+fn ordered(cx: &SessionCx<'_>, args: Args<'_>) -> Result<Vec<Row>, CommandError> {
+    let Some(metric) = metrics(cx).iter().position(|name| is(args.at(3), name)) else {
+        return Err(CommandError::other(match metrics(cx) {
+            [_] => "ERR Unrecognized sort metric for ORDERBY. The supported metric is: key-count.",
+            _ => "ERR Unrecognized sort metric for ORDERBY.",
+        }));
+    };
     let (mut limit, mut ascending) = (None, None);
     let mut rest = args.slice(4..);
     while let Some(word) = rest.get(0) {
@@ -82,16 +97,16 @@ fn ordered(cx: &SessionCx<'_>, args: Args<'_>) -> Result<Vec<(u16, usize)>, Comm
     }
     let mut stats = served(cx, 0..=ringfort_cluster::SLOTS - 1);
     if ascending == Some(true) {
-        stats.sort_by_key(|(_, keys)| *keys);
+        stats.sort_by_key(|(_, values)| values[metric]);
     } else {
-        stats.sort_by_key(|(_, keys)| Reverse(*keys));
+        stats.sort_by_key(|(_, values)| Reverse(values[metric]));
     }
     stats.truncate(limit.unwrap_or(MOST) as usize);
     Ok(stats)
 }
 
-/// Those of the given slots that this node serves as primary, in order, with their numbers of keys.
-fn served(cx: &SessionCx<'_>, slots: std::ops::RangeInclusive<u16>) -> Vec<(u16, usize)> {
+/// Those of the given slots that this node serves as primary, in order.
+fn served(cx: &SessionCx<'_>, slots: std::ops::RangeInclusive<u16>) -> Vec<Row> {
     let store = &cx.node.store;
     let mut stats = Vec::new();
     let (first, last) = (store.shard_of(*slots.start()), store.shard_of(*slots.end()));
@@ -99,7 +114,10 @@ fn served(cx: &SessionCx<'_>, slots: std::ops::RangeInclusive<u16>) -> Vec<(u16,
         let shard = store.lock(id);
         if matches!(shard.core.role, Role::Primary | Role::Sealed) {
             let wanted = shard.slots().filter(|slot| slots.contains(slot));
-            stats.extend(wanted.map(|slot| (slot, shard.slot_len(0, slot))));
+            stats.extend(wanted.map(|slot| {
+                let work = cx.node.load.of_slot(slot);
+                (slot, [shard.slot_len(0, slot) as u64, work.nanos / 1_000, work.bytes_in, work.bytes_out])
+            }));
         }
     }
     stats

@@ -70,7 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 38] = [
+pub(super) static INTERNAL: [&Command; 42] = [
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,
@@ -100,6 +100,10 @@ pub(super) static INTERNAL: [&Command; 38] = [
     &super::wait::CONFIRMED,
     &super::scripting::KILL,
     &super::info::KEYSPACE,
+    &super::load::QUESTION,
+    &super::nearby::LEASE,
+    &super::nearby::RECALL,
+    &super::nearby::LOG_ENDS,
     &super::client::remote::REMOTE,
     &super::pubsub::NEWS,
     &super::scripting::PUT,

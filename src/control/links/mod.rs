@@ -36,6 +36,11 @@ const ROUND: Duration = Duration::from_millis(200);
 /// Two nodes of which neither votes probe each other once in this many rounds, unless a connection between them stalls.
 const IDLE_ROUNDS: usize = 25;
 
+/// In a cluster of more than this many nodes, fewer probes are sent while all is well: a voter and another node probe each other
+/// once in [`SPARSE_ROUNDS`], and a node that does not vote probes one of its kind in every other round.
+const DENSE_NODES: usize = 8;
+const SPARSE_ROUNDS: usize = 5;
+
 /// Relays that are tried in one round for a peer whose path has just failed. Any three of five voters include one that
 /// the peer reaches, if it reaches a majority.
 const RELAYS_AT_ONCE: usize = 3;
@@ -257,9 +262,15 @@ impl Monitor {
             let (paths, is_alive) = (&peer.paths, topology.is_alive(peer.member));
             let is_in_doubt = paths.is_failing() || paths.via().is_some();
             let suspicion = (!suspects.is_empty()).then(|| suspects.get(&endpoint(&peer.address))).flatten();
-            let is_due = votes
-                || voters.has(id)
-                || self.round.wrapping_add(index).is_multiple_of(IDLE_ROUNDS)
+            let is_dense = self.peers.len() < DENSE_NODES;
+            let turn = match (votes, voters.has(id)) {
+                (true, true) => 0,
+                (false, false) => self.round.wrapping_add(index) % IDLE_ROUNDS.max(2 * self.peers.len()),
+                _ if is_dense || is_in_doubt => 0,
+                // All in one round, so that the thread wakes up less often.
+                _ => self.round % SPARSE_ROUNDS,
+            };
+            let is_due = turn == 0
                 || (is_alive && is_in_doubt && paths.silent_rounds() < STALLED_ROUNDS)
                 || (is_alive && suspicion.is_some());
             if !is_due {

@@ -16,6 +16,7 @@ use crate::{
         events::{Changes, take_changes},
     },
     node::Node,
+    router::nearby::recall_for,
     router::{
         LogPositions, PendingId, Router,
         execution::{is_held, settle},
@@ -124,6 +125,11 @@ impl Router {
             let lacks_replicas =
                 waiter.request().command.may_write() && self.quorum_for(&keys) != Quorum::Met;
             if !is_primary || lacks_replicas || is_held(&node, &guards, &keys, false) {
+                return Progress::NotServing;
+            }
+            if waiter.request().command.may_write()
+                && !recall_for(&node, &mut guards, &keys, self.now.instant())
+            {
                 return Progress::NotServing;
             }
             self.run_waiter(&node, &waiter, &keys, guards);

@@ -164,7 +164,7 @@ impl Router {
         for ((shard, epoch), offset) in positions {
             let primary = match self.route_of(shard) {
                 Route::Here => None,
-                Route::Peer(peer) if self.links[peer].is_connected() => Some(peer),
+                Route::Peer(peer) if self.links[peer].require() => Some(peer),
                 Route::Peer(_) | Route::Unserved => continue,
             };
             by_primary.entry(primary).or_default().push((shard, epoch, offset));

@@ -81,8 +81,10 @@ impl Router {
             return None;
         }
         self.turn.rely_on_lease(true);
+        let sample = self.begin_sample(out);
         match self.admit_and_run_calls(request, &transaction, &keys, None, out) {
             Executed::Done(written) => {
+                sample.into_iter().for_each(|sample| self.end_sample(sample, request, &keys, &written, out));
                 if self.waiters.has_ready() {
                     self.serve_ready();
                 }

@@ -59,7 +59,7 @@ pub(super) fn access(node: &Node, settings: &Settings, now: Now, rng: &mut Dice,
 
 /// Runs a handler. The reply of a read becomes an error before it takes more memory than the system can spare. The reply of
 /// a write is never cut short, because it may hold the only copy of the removed data.
-pub(super) fn run_bounded(
+pub(in crate::router) fn run_bounded(
     node: &Node,
     command: &Command,
     handler: Handler,

@@ -39,6 +39,11 @@ impl Router {
             return Executed::NotServing;
         }
         if writes {
+            let mut are_unleased = true;
+            guards.iter_mut().for_each(|shard| are_unleased &= shard.core.recall_all(self.now.instant()));
+            if !are_unleased {
+                return Executed::NotServing;
+            }
             // Without a claim, overlapping transactions could keep some key held for ever.
             if guards.iter().any(|shard| shard.core.is_any_held()) {
                 for shard in &mut guards {

@@ -33,7 +33,16 @@ impl Router {
         id: Option<PendingId>,
         out: &mut Reply,
     ) -> Executed {
+        let sample = self.begin_sample(out);
         let executed = self.admit_and_dispatch(request, keys, id, out);
+        if let (Some(sample), Executed::Done(written)) = (sample, &executed) {
+            self.end_sample(sample, request, keys, written, out);
+        }
+        if request.replica
+            && let (Some(key), Executed::Done(_)) = (keys.first(), &executed)
+        {
+            self.meter.replica_reads += u64::from(!self.is_here(self.node.store.shard_of(key.slot)));
+        }
         if self.waiters.has_ready() {
             self.serve_ready();
         }

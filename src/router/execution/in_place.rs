@@ -16,7 +16,7 @@ use crate::{
         Reply, Run,
         transactions::request::{Call, Transaction},
     },
-    router::{LogPositions, PendingId, Request, Router, scripts::Behavior},
+    router::{LogPositions, PendingId, Request, Router, nearby::recall_for_calls, scripts::Behavior},
     store::{Key, Role},
 };
 
@@ -49,6 +49,7 @@ impl Router {
             if !is_served
                 || is_held(&node, &guards, keys, needs_all_keys)
                 || self.fence.stops(&node, request.command)
+                || !recall_for_calls(&node, &mut guards, &transaction.calls, self.now.instant())
             {
                 return Executed::NotServing;
             }

@@ -21,6 +21,7 @@ use crate::{
         Reply, Run,
         transactions::request::{Call, Transaction},
     },
+    router::nearby::recall_for_calls,
     router::{
         LogPositions, OwnedRequest, Request, Router, blocking::Ready, forwarding::Permit, gate::Notice,
     },
@@ -53,7 +54,7 @@ pub(super) struct RunResult {
 
 impl Router {
     /// Takes shards out of the store for this thread. Returns `None` if a shard is not served, the permit is not valid, or
-    /// transactions hold keys that the request may need.
+    /// transactions or read leases hold keys that the request may need.
     fn lend(
         &self,
         request: &Request<'_>,
@@ -67,6 +68,9 @@ impl Router {
         let is_served = guards.iter().all(|shard| shard.core.role == Role::Primary);
         let is_permitted = permit.is_none_or(|permit| permit.allows(&self.node));
         if !is_served || !is_permitted || is_held(&self.node, &guards, keys, needs_all) {
+            return None;
+        }
+        if !recall_for_calls(&self.node, &mut guards, &transaction_of(request).calls, self.now.instant()) {
             return None;
         }
         Some(guards.iter_mut().map(|guard| self.node.store.lend(guard)).collect())
@@ -99,6 +103,7 @@ impl Router {
         let mut context = RunContext::new(inputs.now, inputs.seed);
         self.begin_run(&view);
         let (mut out, mut written) = (Reply::new(view.resp), LogPositions::new());
+        let sample = self.begin_measurement(1, &out);
         self.run_all(&node, &mut guards, &view, &transaction, &keys, &mut context, &mut out);
         let duration = BootTime(node.clock.boot()).since(began);
         let has_grown = self.execution.attempt().is_some_and(Attempt::has_grown);
@@ -108,6 +113,7 @@ impl Router {
         self.invalidate_when_replicated(&written, invalidations);
         if aborted.is_none() {
             self.finish_run(&written, &mut out);
+            self.end_sample(sample, &view, &keys, &written, &out);
         }
         drop(guards);
         for shard in lent {

@@ -70,7 +70,7 @@ use ringfort_protocol::Span;
 pub(super) use self::{
     attempt::AbortReason,
     changes::messages,
-    context::RunContext,
+    context::{RunContext, run_bounded},
     deferred::Deferred,
     failures::{Failures, Outcome},
     room::Room,
@@ -81,6 +81,7 @@ use self::{attempt::Attempt, changes::Unannounced, client::CurrentClient, evicti
 pub use self::{
     batch::{BATCH_LIMIT, Batch, Seen},
     execute::Executed,
+    single_key::Single,
     walk::is_walk,
 };
 use super::Router;
@@ -132,6 +133,7 @@ impl Router {
         batch.clear();
         self.execution.batch = batch;
         self.publish_batch_stats();
+        self.send_lease_requests();
     }
 
     /// The buffer in which sessions parse the arguments of commands that are not part of a batch.

@@ -13,7 +13,7 @@ use crate::{
         events::{Changes, take_changes},
         generic::awaited::left_to_try,
     },
-    router::{LogPositions, PendingId, Request, Router, USUAL_SHARDS},
+    router::{LogPositions, PendingId, Request, Router, USUAL_SHARDS, nearby::recall_for},
     store::{Db, Key, Locked, Shard},
 };
 
@@ -39,6 +39,9 @@ impl Router {
         let finds_keys = matches!(request.command.run, Run::External(_));
         if !is_served || is_held(&node, &guards, keys, finds_keys) || self.fence.stops(&node, request.command)
         {
+            return Executed::NotServing;
+        }
+        if request.command.may_write() && !recall_for(&node, &mut guards, keys, self.now.instant()) {
             return Executed::NotServing;
         }
         let before: SmallVec<[_; USUAL_SHARDS]> = guards.iter().map(|guard| Before::of(guard)).collect();

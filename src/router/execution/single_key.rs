@@ -2,6 +2,7 @@
 //!
 //! The *short path* runs such a command straight from a [`Batch`](super::Batch), without building a [`Request`].
 
+use ringfort_cluster::{Epoch, Offset};
 use ringfort_protocol::Args;
 
 use super::{
@@ -11,7 +12,7 @@ use super::{
 };
 use crate::{
     clients::Pause,
-    commands::{Command, CommandError, Cx, Flags, Handler, Reply, dispatch, events::take_changes},
+    commands::{Command, CommandError, Cx, Flags, Handler, Reply, dispatch, events::take_changes, nearby},
     env::Now,
     node::Node,
     router::{ConnKey, LogPositions, Request, Router, gate::Quorum},
@@ -19,13 +20,43 @@ use crate::{
 };
 
 /// A data command with one key.
-struct Single<'a> {
-    command: &'static Command,
-    handler: Handler,
-    args: Args<'a>,
-    key: Key<'a>,
-    db: u8,
-    silent: bool,
+#[derive(Clone, Copy)]
+pub struct Single<'a> {
+    /// The command.
+    pub command: &'static Command,
+    /// Its handler.
+    pub handler: Handler,
+    /// Its arguments, the name included.
+    pub args: Args<'a>,
+    /// Its key.
+    pub key: Key<'a>,
+    /// The selected database.
+    pub db: u8,
+    /// A read does not count as a use of the key.
+    pub silent: bool,
+}
+
+impl Single<'_> {
+    /// Whether any copy of the value can answer the command.
+    #[inline]
+    pub fn reads_value(&self) -> bool {
+        nearby::reads_value(self.command, self.args)
+    }
+}
+
+impl<'a> Seen<'a> {
+    /// The command in database `db`, if it is a data command with one key.
+    #[inline]
+    pub fn single(&self, db: u8, silent: bool) -> Option<Single<'a>> {
+        Some(Single {
+            command: self.command?,
+            handler: self.handler?,
+            args: self.args,
+            key: self.key?,
+            db,
+            silent,
+        })
+    }
 }
 
 impl Router {
@@ -55,7 +86,7 @@ impl Router {
         silent: bool,
         out: &mut Reply,
     ) -> Option<LogPositions> {
-        let (command, handler, key) = (seen.command?, seen.handler?, seen.key?);
+        let single @ Single { command, key, .. } = seen.single(db, silent)?;
         let shard = self.node.store.shard_of(key.slot);
         if !self.is_here(shard) || self.pending.has_request_for(conn, shard) {
             return None;
@@ -79,12 +110,37 @@ impl Router {
                 }
             }
         }
-        let single = Single { command, handler, args: seen.args, key, db, silent };
+        let sample = self.begin_sample(out);
         let written = self.run_single(&single, |_, _, shard| shard.core.role == Role::Primary, out);
+        self.end_single_sample(sample.filter(|_| written.is_some()), &single, true, out);
         if self.waiters.has_ready() {
             self.serve_ready();
         }
         written
+    }
+
+    /// Runs a read for connection `conn` on this node's replica, if that is fresh enough and has the client's writes up to
+    /// `written`. Returns whether it ran.
+    #[inline(never)]
+    pub fn read_replica(
+        &mut self,
+        conn: ConnKey,
+        read: &Single<'_>,
+        written: (Epoch, Offset),
+        out: &mut Reply,
+    ) -> bool {
+        let Single { command, args, key, db, .. } = *read;
+        if self.pending.has_request_for(conn, self.node.store.shard_of(key.slot))
+            || command.looks_at_all && self.takes_long(args, command, db, &[key])
+        {
+            return false;
+        }
+        let (oldest, sample) = (self.begin_replica_read(), self.begin_sample(out));
+        let is_fresh = |_: &Node, _, shard: &mut Shard| shard.core.is_fresh_replica(key, oldest, written);
+        let has_run = self.run_single(read, is_fresh, out).is_some();
+        self.meter.replica_reads += u64::from(has_run);
+        self.end_single_sample(sample.filter(|_| has_run), read, false, out);
+        has_run
     }
 
     /// Runs a request with one key that does not block.
@@ -101,18 +157,21 @@ impl Router {
         written.map_or(Executed::NotServing, Executed::Done)
     }
 
-    /// Runs a command on its key. Returns `None` if `serves`, a key lock or fencing forbids that under the shard's lock.
+    /// Runs a command on its key. Returns `None` if `serves`, a key lock, a read lease or fencing forbids that under the shard's lock.
     #[inline(always)]
     fn run_single(
         &mut self,
         single: &Single<'_>,
-        serves: impl FnOnce(&Node, Now, &Shard) -> bool,
+        serves: impl FnOnce(&Node, Now, &mut Shard) -> bool,
         out: &mut Reply,
     ) -> Option<LogPositions> {
         let Single { command, handler, args, key, db, silent } = *single;
         let Self { node, settings, now, outbox, meter, waiters, fence, rng, .. } = self;
         let mut guard = node.store.lock_keys(node.store.shard_of(key.slot));
-        if !serves(node, *now, &guard) || guard.core.refuses(key) || fence.stops(node, command) {
+        if !serves(node, *now, &mut guard) || guard.core.refuses(key) || fence.stops(node, command) {
+            return None;
+        }
+        if command.flags.has(Flags::WRITE) && !guard.core.recall_only_key(key.hash, now.instant()) {
             return None;
         }
         let before = Before::of(&guard);

@@ -50,6 +50,7 @@ impl Router {
             last_attempt: pending.arrival.is_last_attempt(),
             is_independent: self.pending.is_independent(pending),
             trace: request.trace,
+            for_replica: None,
             command: &[],
         };
         let at = self.links[peer].put_request(&header, request.args);
@@ -115,6 +116,9 @@ impl Router {
         let state = self.pending.get(id).map(|pending| pending.state());
         if !matches!(state, Some(State::Sent(sent)) if sent.peer == peer) {
             return;
+        }
+        if matches!(reply.answer, frame::Answer::NotPrimary(_)) {
+            self.avoid_replicas_of(peer);
         }
         let is_outdated = matches!(reply.answer, frame::Answer::NotPrimary(version) if version < self.routes.topology().version);
         self.apply_peer_answer(id, reply.answer);

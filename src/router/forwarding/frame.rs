@@ -25,6 +25,8 @@ const HAS_USER: u8 = 16;
 // These two are set only in format 4.
 const TRACE_READS: u8 = 32;
 const TRACE_ALL: u8 = 64;
+// Both together mark a read for a replica. Set only in format 6.
+const FOR_REPLICA: u8 = TRACE_READS | TRACE_ALL;
 // Earlier releases ignore this one.
 const INDEPENDENT: u8 = 128;
 
@@ -75,6 +77,8 @@ pub struct PeerRequest<'a> {
     pub is_independent: bool,
     /// Which commands of its scripts are reported in front of the reply.
     pub trace: TraceLevel,
+    /// A replica may answer this read if it has the client's writes up to this position. The request has no trace then.
+    pub for_replica: Option<(Epoch, Offset)>,
     /// The command in RESP.
     pub command: &'a [u8],
 }
@@ -145,6 +149,7 @@ pub(super) fn put_internal(out: &mut Vec<u8>, id: u32, version: Version, resp: R
         last_attempt: false,
         is_independent: false,
         trace: TraceLevel::Off,
+        for_replica: None,
         command: &command,
     };
     put_request(out, &request);
@@ -160,6 +165,7 @@ fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     let bits = u8::from(request.silent) * SILENT + waits + u8::from(request.last_attempt) * LAST_ATTEMPT;
     let bits = bits + u8::from(request.is_independent) * INDEPENDENT;
     let trace = match request.trace {
+        _ if request.for_replica.is_some() => FOR_REPLICA,
         TraceLevel::Off => 0,
         TraceLevel::Reads => TRACE_READS,
         TraceLevel::All => TRACE_ALL,
@@ -168,6 +174,10 @@ fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     request.waits.inspect(|age| out.extend_from_slice(&age.to_le_bytes()));
     if has_user {
         out.extend_from_slice(&request.user.0.to_le_bytes());
+    }
+    if let Some((epoch, offset)) = request.for_replica {
+        out.extend_from_slice(&epoch.0.to_le_bytes());
+        out.extend_from_slice(&offset.0.to_le_bytes());
     }
 }
 
@@ -197,6 +207,13 @@ pub fn request(body: &[u8]) -> Option<PeerRequest<'_>> {
         let (id, rest) = command.split_first_chunk()?;
         (user, command) = (UserId(u64::from_le_bytes(*id)), rest);
     }
+    let mut for_replica = None;
+    if bits & FOR_REPLICA == FOR_REPLICA {
+        let (epoch, rest) = command.split_first_chunk()?;
+        let (offset, rest) = rest.split_first_chunk()?;
+        (for_replica, command) =
+            (Some((Epoch(u64::from_le_bytes(*epoch)), Offset(u64::from_le_bytes(*offset)))), rest);
+    }
     Some(PeerRequest {
         id: u32::from_le_bytes(*id),
         version: Version(u64::from_le_bytes(*version)),
@@ -209,10 +226,11 @@ pub fn request(body: &[u8]) -> Option<PeerRequest<'_>> {
         last_attempt: bits & LAST_ATTEMPT != 0,
         is_independent: bits & INDEPENDENT != 0,
         trace: match bits & (TRACE_READS | TRACE_ALL) {
-            0 => TraceLevel::Off,
             TRACE_READS => TraceLevel::Reads,
-            _ => TraceLevel::All,
+            TRACE_ALL => TraceLevel::All,
+            _ => TraceLevel::Off,
         },
+        for_replica,
         command,
     })
 }
@@ -350,6 +368,7 @@ mod tests {
             last_attempt: true,
             is_independent: true,
             trace: TraceLevel::Reads,
+            for_replica: None,
             command: b"*1\r\n$4\r\nPING\r\n",
         };
         let mut out = Vec::new();
@@ -361,6 +380,8 @@ mod tests {
             silent: false,
             waits: Some(1 << 40),
             waited: true,
+            trace: TraceLevel::Off,
+            for_replica: Some((Epoch(4), Offset(5))),
             ..request(body).unwrap()
         };
         let mut out = Vec::new();

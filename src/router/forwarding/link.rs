@@ -1,5 +1,6 @@
 //! The link from an event loop to one peer: its state and its send queue.
 
+use std::cell::Cell;
 use std::{io, time::Duration};
 
 use ringfort_cluster::{Member, NodeId, Topology, Version, lease::BootTime};
@@ -89,6 +90,10 @@ pub struct PeerLink {
     broken: Vec<Broken>,
     /// When the peer last answered a renewal.
     heard_at: Option<BootTime>,
+    /// Whether the link is to be connected. It stays so once a request has needed it.
+    is_wanted: Cell<bool>,
+    /// Whether the event loop has learned that.
+    is_want_known: bool,
 }
 
 /// The result of [`PeerLink::handle_down`]. Positions count bytes from the start of the connection.
@@ -113,7 +118,33 @@ impl PeerLink {
             outbound: None,
             broken: Vec::new(),
             heard_at: None,
+            is_wanted: Cell::new(false),
+            is_want_known: false,
         }
+    }
+
+    /// Notes that a request needs the link, so that it gets connected. Returns whether it is connected.
+    #[inline]
+    pub fn require(&self) -> bool {
+        self.is_wanted.set(true);
+        self.is_connected()
+    }
+
+    /// Returns `true` once, after the link has become wanted.
+    pub fn poll_wanted(&mut self) -> bool {
+        let was_known = std::mem::replace(&mut self.is_want_known, self.is_wanted.get());
+        self.is_want_known && !was_known
+    }
+
+    /// Whether the event loop has to send on the link, to connect it, or to close it.
+    #[inline]
+    pub fn needs_flush(&self) -> bool {
+        self.unsent() > 0 || self.must_close() || self.is_wanted.get() != self.is_want_known
+    }
+
+    /// Whether the event loop has to keep the link connected.
+    pub fn is_wanted(&self) -> bool {
+        self.is_wanted.get()
     }
 
     /// The node to which the link leads.

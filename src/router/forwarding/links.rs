@@ -11,6 +11,10 @@ use super::{
 };
 use crate::router::{ConnKey, PeerIndex};
 
+/// In a cluster of up to this many nodes, all links are connected at once. In a larger one, each is connected when a request first
+/// needs it.
+const EAGER_NODES: usize = 8;
+
 /// The links from one event loop to the other nodes, by [`PeerIndex`].
 #[derive(Debug)]
 pub struct Links {
@@ -69,6 +73,9 @@ impl Links {
                 Some(index) => self.all[index] = PeerLink::new(member),
                 None => self.all.push(PeerLink::new(member)),
             }
+        }
+        if topology.nodes.len() <= EAGER_NODES {
+            self.all.iter().for_each(|link| _ = link.require());
         }
     }
 

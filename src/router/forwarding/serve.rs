@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     commands::{self, Command, CommandError, Flags, Run},
-    router::{ConnKey, Executed, Place, ReplyTo, Request, Router, Seen, routing::END},
+    router::{ConnKey, Executed, LogPositions, Place, ReplyTo, Request, Router, Seen, routing::END},
     runtime::outgoing,
     store::{DATABASES, Key},
     telemetry::commandlog::{Kind, kept},
@@ -80,7 +80,11 @@ impl Router {
         }
         let bytes = self.callers.take_buffer();
         let mut reply = commands::Reply { bytes, ..commands::Reply::new(request.resp) };
-        let written = self.execute_short(conn, seen, request.db, request.silent, &mut reply);
+        let written = self.execute_short(conn, seen, request.db, request.silent, &mut reply).or_else(|| {
+            let (written, read) = request.for_replica.zip(seen.single(request.db, request.silent))?;
+            (read.reads_value() && self.read_replica(conn, &read, written, &mut reply))
+                .then(LogPositions::new)
+        });
         let was_run = written.is_some();
         if let Some(written) = written {
             self.meter.served_for_peers += 1;

@@ -14,6 +14,8 @@
 
 use std::time::Duration;
 
+use ringfort_cluster::{Epoch, Offset};
+
 use super::{frame, run::RunRequest};
 use crate::{
     commands::{self, reply::SHARE_FROM},
@@ -51,17 +53,22 @@ impl From<ForwardedReply<'_>> for Completion {
 }
 
 impl Router {
-    /// The peer that serves a key, if its link can take a command of `len` bytes in its run.
+    /// The peer that serves a key, unless this node does, or none.
     #[inline]
-    pub fn run_to_owner(&self, key: Key<'_>, len: usize) -> Option<PeerIndex> {
-        let Route::Peer(peer) = self.route(key.slot) else { return None };
-        let link = &self.links[peer];
-        let is_usable = link.is_connected() && !link.is_congested() && link.run().has_room();
-        (is_usable && len <= RUN_COMMAND_LIMIT && !self.routes.has_next_slot_rule()).then_some(peer)
+    pub fn owner_of_key(&self, key: Key<'_>) -> Option<PeerIndex> {
+        if let Route::Peer(peer) = self.route(key.slot) { Some(peer) } else { None }
     }
 
-    /// Sends a data command with one key to the peer that [`Router::run_to_owner`] has returned. Returns `false`, and does
-    /// nothing, if the command could overtake an earlier request of its connection.
+    /// Whether the link to a peer can take a command of `len` bytes in its run.
+    #[inline]
+    pub fn has_room_in_run(&self, peer: PeerIndex, len: usize) -> bool {
+        let link = &self.links[peer];
+        let is_usable = link.require() && !link.is_congested() && link.run().has_room();
+        is_usable && len <= RUN_COMMAND_LIMIT && !self.routes.has_next_slot_rule()
+    }
+
+    /// Sends a data command with one key to a peer that [has room](Router::has_room_in_run). Returns `false`, and does nothing,
+    /// if the command could overtake an earlier request of its connection. See [`frame::PeerRequest::for_replica`].
     #[inline]
     pub fn forward_in_run(
         &mut self,
@@ -69,6 +76,7 @@ impl Router {
         request: &Request<'_>,
         key: Key<'_>,
         peer: PeerIndex,
+        for_replica: Option<(Epoch, Offset)>,
     ) -> bool {
         let Some(command) = request.args.encoding() else { return false };
         let shard = self.node.store.shard_of(key.slot);
@@ -89,6 +97,7 @@ impl Router {
             last_attempt: false,
             is_independent,
             trace: TraceLevel::Off,
+            for_replica,
             command,
         };
         let (arrived, at) = (self.now.instant(), link.end());

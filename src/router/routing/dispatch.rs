@@ -96,7 +96,7 @@ impl Router {
                 let moved = self.moved(keys, peer, request.tls);
                 self.finish(id, moved.into());
             }
-            Place::Peer(peer) if self.links[peer].is_connected() => self.forward(id, request, peer),
+            Place::Peer(peer) if self.links[peer].require() => self.forward(id, request, peer),
             Place::Peer(_) => self.hold(id),
             Place::Several => self.spread(id, request, keys),
             Place::Here => self.execute_pending(id, request, keys),

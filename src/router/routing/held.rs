@@ -93,10 +93,10 @@ impl Router {
             if is_new && is_full && !is_throttled && !self.lacks_permit(id) {
                 return self.finish(id, TOO_MANY_HELD.into());
             }
-            if !is_throttled {
+            if is_throttled {
+                self.node.stats.throttled.add(may_write.into());
+            } else if !self.pending.get(id).is_some_and(|pending| self.may_await_recall(&pending.shards)) {
                 self.node.stats.held.add(1);
-            } else if may_write {
-                self.node.stats.throttled.add(1);
             }
             if may_wait {
                 self.notify_waiting(reply_to, false, None);
@@ -169,7 +169,7 @@ impl Router {
             }
             // A forwarded request is never forwarded again.
             Place::Peer(_) | Place::Several if is_from_peer => self.return_or_hold(id, arrival.routed_by()),
-            Place::Peer(peer) if request.port != PortKind::Cluster && !self.links[peer].is_connected() => {
+            Place::Peer(peer) if request.port != PortKind::Cluster && !self.links[peer].require() => {
                 self.hold(id);
             }
             Place::Wait => self.hold(id),

@@ -123,7 +123,9 @@ impl Router {
         match self.routes.place_of(shards.iter().copied()).unwrap_or(Place::Here) {
             // Each node gets the list of its shards. The parts are sent together, so all nodes must be reachable.
             Place::Peer(_) | Place::Several if matches!(request.command.run, Run::EachShard(_)) => {
-                let are_reachable = shards.iter().all(|shard| self.routes.is_reachable(*shard, &self.links));
+                let are_reachable =
+                    shards.iter().filter(|shard| !self.routes.is_reachable(**shard, &self.links)).count()
+                        == 0;
                 if are_reachable { Place::Several } else { Place::Wait }
             }
             place => place,

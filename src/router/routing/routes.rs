@@ -146,11 +146,11 @@ impl Routes {
         }
     }
 
-    /// Whether this node or a connected peer serves a shard.
+    /// Whether this node or a connected peer serves a shard. Has the link to that peer connected.
     pub(super) fn is_reachable(&self, shard: ShardId, links: &Links) -> bool {
         match self.of_shard(shard) {
             Route::Here => true,
-            Route::Peer(peer) => links[peer].is_connected(),
+            Route::Peer(peer) => links[peer].require(),
             Route::Unserved => false,
         }
     }

@@ -4,7 +4,7 @@ use super::combine::body;
 use crate::{
     commands::{
         Reply,
-        info::{KEYSPACE, Keyspace, WholeInfo},
+        info::{KEYSPACE, WholeInfo},
     },
     router::{ReplyTo, Router, routing::Answer, scripts::run_on_all_nodes},
 };
@@ -14,10 +14,8 @@ impl Router {
     pub fn finish_info(&mut self, reply_to: ReplyTo, info: WholeInfo) {
         self.spawn_for(reply_to, |steps, request| async move {
             let answers = run_on_all_nodes(&steps, &request, &KEYSPACE, None).await;
-            let mut all = Keyspace::default();
-            answers.iter().filter_map(|answer| body(&answer.reply)).for_each(|figures| all.add(figures));
             let mut out = Reply::new(info.resp);
-            out.text(&info.with(&all));
+            out.text(&info.with(answers.iter().filter_map(|answer| body(&answer.reply))));
             Answer::from(out.into_bytes())
         });
     }

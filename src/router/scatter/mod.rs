@@ -16,6 +16,7 @@
 mod combine;
 mod keyspace;
 mod layout;
+mod load;
 mod migrate;
 mod parts;
 mod scan;

@@ -18,6 +18,7 @@ use crate::{
         transactions::request::{Call, Transaction},
     },
     node::Node,
+    router::nearby::recall_for_calls,
     router::{
         Executed, PendingId, Request, Router, ShardIds,
         execution::{AbortReason, Guards, RunContext, is_held},
@@ -159,7 +160,14 @@ impl InPlace<'_, '_> {
             }
         }
         let may_use_any_key = needs_all_shards || call.finds_keys();
-        if is_held(self.node, self.guards, keys, may_use_any_key) {
+        if is_held(self.node, self.guards, keys, may_use_any_key)
+            || !recall_for_calls(
+                self.node,
+                self.guards,
+                std::slice::from_ref(call),
+                self.router.now.instant(),
+            )
+        {
             return self.abort(AbortReason::Held);
         }
         Ok(())

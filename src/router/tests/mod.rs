@@ -132,6 +132,8 @@ impl Cluster {
                 clock: Arc::clone(&clock) as Arc<dyn Clock>,
                 started: 0,
                 store: Store::new(SHARDS, 7),
+                hot_copies: crate::node::hot_copies::HotCopies::new(7),
+                load: crate::telemetry::load::Load::new(SHARDS, 0),
                 topology: Arc::new(ArcSwap::from_pointee(agreed.clone())),
                 lease: Default::default(),
                 majority: Default::default(),

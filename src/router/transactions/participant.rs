@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::lease::BootTime;
 use ringfort_protocol::{Args, Resp};
 use smallvec::smallvec;
 
@@ -31,7 +32,7 @@ use crate::{
         routing::Answer,
     },
     store::{
-        Key, Role, Shard,
+        Core, Key, Role, Shard,
         transactions::{Applied, Held, Prepared, TransactionId},
     },
 };
@@ -53,6 +54,14 @@ pub(super) enum Timing {
     OnceReplicated,
     /// There is no reply yet, and the message is retried.
     NotYet,
+}
+
+/// Recalls the read leases of the keys that a part is to reserve. Returns whether there are none.
+fn recall_for_part(core: &mut Core, held: &Held, now: BootTime) -> bool {
+    match held {
+        Held::All => core.recall_all(now),
+        Held::Keys(hashes) => hashes.iter().filter(|hash| !core.recall_key(**hash, now)).count() == 0,
+    }
 }
 
 impl Router {
@@ -212,6 +221,9 @@ impl Router {
         let vote = self.admit(&mut guards[0], prepare, &held)?;
         if vote != Vote::Yes {
             return Some(vote);
+        }
+        if !options.only_reads && !recall_for_part(&mut guards[0].core, &held, self.now.instant()) {
+            return None;
         }
         let vote = match self.room_for_part(options, part) {
             Room::Free => self.check_conditions(node, guards, options, part),

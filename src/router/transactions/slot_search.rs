@@ -34,6 +34,10 @@ impl Router {
         if next.is_none() && shard.core.adopted < since {
             return Timing::NotYet;
         }
+        // A key that does not exist may be leased, too, and would then be written in another shard.
+        if !shard.core.recall_all(self.now.instant()) {
+            return Timing::NotYet;
+        }
         let rules = self.node.store.slot_rules();
         let holds_moving_key = |prepared: &Prepared| {
             REQUEST.names(request_of(prepared.request.as_args())).any(|name| rules.moves(name))

@@ -328,6 +328,8 @@ fn a_long_pipeline_of_quick_commands_rests_before_the_coarse_clock_ticks() {
     let node = Arc::new(Node { clock: Arc::new(BetweenTicks(0.into())), ..testing::node() });
     let mut bench = Bench::new(&node);
     assert_eq!(bench.pipe(&["SET k v"; 32]), (0, "+OK ".repeat(32)));
-    assert_eq!(bench.pipe(&["SET k v"; 1_000]).1, "+OK ".repeat(64));
+    // The fourth reading ends the slice, or an earlier one if a sampled command has read the clock as well.
+    let replies = bench.pipe(&["SET k v"; 1_000]).1;
+    assert!([32, 48, 64].map(|count| "+OK ".repeat(count)).contains(&replies), "{replies}");
     assert!(bench.session.rests());
 }

@@ -75,6 +75,8 @@ mistakes! {
     resend_executed_writes: Logs, Gentle, [Reset];
     drop_invalidation: Tracking, Gentle, [Jitter];
     repeat_messages: Messages, Gentle, [Reset];
+    write_without_recall: HotKeys, Gentle, [Jitter];
+    switch_without_recall: HotKeys, Gentle, [Drain, Join];
 }
 
 mistakes! {

@@ -15,6 +15,8 @@ use super::Run;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
     Registers,
+    /// Registers that are read so often that nodes lease them.
+    HotKeys,
     Counters,
     /// Lists that only grow.
     Logs,
@@ -29,6 +31,7 @@ pub(super) enum Workload {
 impl Workload {
     pub(super) const ALL: &[Self] = &[
         Self::Registers,
+        Self::HotKeys,
         Self::Counters,
         Self::Logs,
         Self::Queues,
@@ -41,6 +44,7 @@ impl Workload {
     pub(super) async fn run(self, run: Rc<Run>) {
         match self {
             Self::Registers => registers::run(&run).await,
+            Self::HotKeys => registers::run_hot(&run).await,
             Self::Counters => counters::run(&run).await,
             Self::Logs => lists::run(&run, "log", 0).await,
             Self::Queues => lists::run(&run, "queue", 4).await,

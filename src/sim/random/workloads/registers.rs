@@ -8,10 +8,13 @@ use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 use porcupine_rs::Model;
 
 use super::keys;
-use crate::sim::random::{
-    Run,
-    connection::{Connection, Operation, Outcome, clients, command, listing},
-    fail,
+use crate::sim::{
+    random::{
+        Run,
+        connection::{Connection, Operation, Outcome, clients, command, listing},
+        fail,
+    },
+    sleep,
 };
 
 /// The value of a key that does not exist.
@@ -34,8 +37,47 @@ pub(super) async fn run(run: &Run) {
         }
     })
     .await;
-    let (mut history, mut connection) = (history.into_inner(), Connection::to_healed(run).await);
-    for key in &keys {
+    check_all(run, &keys, history.into_inner()).await;
+}
+
+/// Reads two registers in bursts, and writes them about ten times a second.
+pub(super) async fn run_hot(run: &Run) {
+    let (keys, history) = (keys("hot", 2), RefCell::new(Vec::new()));
+    let readers = clients(run, 5, async |connection| {
+        while connection.proceeds().await {
+            let read = command(&["GET", connection.pick(&keys)]);
+            for _ in 0..8 {
+                let mut reads = connection.pipeline(vec![read.clone(); 4]).await;
+                // Equal reads at the same time only slow the check down.
+                reads.dedup_by(|later, earlier| later.reply == earlier.reply);
+                let is_broken = reads.iter().any(|read| read.reply.is_none());
+                history.borrow_mut().extend(reads);
+                if is_broken {
+                    break;
+                }
+                sleep(connection.random.u64(..8)).await;
+            }
+        }
+    });
+    let writers = clients(run, 2, async |connection| {
+        while connection.proceeds().await {
+            let write = command(&["SET", connection.pick(&keys), &connection.padded_value()]);
+            let mut commands = [write].into_iter();
+            let next = |connection: &mut Connection<'_>| {
+                commands.next().unwrap_or_else(|| command(&["GET", connection.pick(&keys)]))
+            };
+            let operations = connection.batch(next).await;
+            history.borrow_mut().extend(operations);
+            sleep(connection.random.u64(..200)).await;
+        }
+    });
+    tokio::join!(readers, writers);
+    check_all(run, &keys, history.into_inner()).await;
+}
+
+async fn check_all(run: &Run, keys: &[String], mut history: Vec<Operation>) {
+    let mut connection = Connection::to_healed(run).await;
+    for key in keys {
         history.push(connection.read_back(&["GET", key]).await);
         check(run, key, history.iter().filter(|operation| operation.key() == key).collect());
     }

@@ -1,0 +1,185 @@
+//! The holder's side of read leases: reads from copies of hot keys, and requests and renews their leases.
+//!
+//! Reads drive everything, so a key that is no longer read costs nothing. A read that finds no valid copy is forwarded as usual.
+
+use std::{collections::BTreeMap, mem, time::Duration};
+
+use ringfort_cluster::{Member, lease::BootTime};
+
+use crate::{
+    commands::{
+        Cx, Reply,
+        generic::carry,
+        nearby::{Grant, LEASE, LeaseRequest},
+    },
+    env::clock::COARSE_TICK,
+    node::hot_copies::{Failure, ReadLease, Wanted},
+    router::{
+        ConnKey, PeerIndex, Router,
+        execution::{Single, run_bounded},
+    },
+    store::{Access, Db, Locked},
+};
+
+/// A key is hot from this [count](super::heat::Heat::count) on: about 25 reads a second on one event loop.
+const HOT: u16 = 5;
+
+/// The last quarter of the memory for copies is reserved for keys with this count, so that many warm keys cannot keep them out.
+const VERY_HOT: u16 = 128;
+
+/// Copies take at most one byte in this many of the node's memory limit.
+const LIMIT_SHARE: u64 = 32;
+
+/// Renewals are collected for this long, so that a peer gets them in one message.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The most keys in one request.
+const KEYS_PER_REQUEST: usize = 512;
+
+/// The result of an attempt to read from a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FromCopy {
+    /// The reply is in the output.
+    Read,
+    /// There is a copy, but the read would overtake an earlier request of its connection.
+    Blocked,
+    /// There is no valid copy.
+    Missing,
+}
+
+/// The requests for leases that an event loop has not sent yet.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    queued: Vec<(PeerIndex, Wanted)>,
+    /// When they may be sent.
+    due_at: BootTime,
+}
+
+impl Router {
+    /// Runs a read of a key of `peer` on this node's copy, if the key is hot and has one.
+    #[inline]
+    pub fn read_copy(
+        &mut self,
+        conn: ConnKey,
+        read: &Single<'_>,
+        peer: PeerIndex,
+        out: &mut Reply,
+    ) -> FromCopy {
+        if !self.settings.hot_key_copies || read.silent {
+            return FromCopy::Missing;
+        }
+        match self.nearby.heat.count(read.key.hash, self.now.instant()) {
+            0..HOT => FromCopy::Missing,
+            heat => self.read_hot_key(conn, read, peer, heat, out),
+        }
+    }
+
+    #[inline(never)]
+    fn read_hot_key(
+        &mut self,
+        conn: ConnKey,
+        read: &Single<'_>,
+        peer: PeerIndex,
+        heat: u16,
+        out: &mut Reply,
+    ) -> FromCopy {
+        // Only the primary publishes `keymiss` events.
+        if !self.topology().uses_load() || self.settings.events.misses() || !read.reads_value() {
+            return FromCopy::Missing;
+        }
+        let is_blocked = self.pending.has_request_for(conn, self.node.store.shard_of(read.key.slot));
+        let budget = self.copies_budget();
+        let budget = if heat < VERY_HOT { budget - budget / 4 } else { budget };
+        let sample = self.begin_sample(out);
+        let Self { node, settings, meter, rng, now, .. } = self;
+        let mut has_copy = false;
+        let (result, wanted) =
+            node.hot_copies.read(read.db, read.key, budget, now.instant(), |shard, key, wall| {
+                has_copy = true;
+                (!is_blocked).then(|| {
+                    let (random, limits, mut locked) = (rng.roll(), &settings.limits, [shard]);
+                    let db = Db::new(Locked::new(&mut locked, 1), read.db, wall, Access::default());
+                    let mut cx = Cx { db, keys: &[key], out, random, limits, waited: false };
+                    run_bounded(node, read.command, read.handler, &mut cx, read.args);
+                    meter.lookups.add(cx.db.lookups());
+                })
+            });
+        if let Some(wanted) = wanted {
+            let requests = &mut self.nearby.requests;
+            requests.due_at = if wanted.is_urgent { BootTime::NEVER } else { requests.due_at };
+            requests.queued.push((peer, wanted));
+        }
+        if result.is_none() {
+            return if has_copy { FromCopy::Blocked } else { FromCopy::Missing };
+        }
+        self.meter.copy_reads += 1;
+        self.end_single_sample(sample, read, false, out);
+        FromCopy::Read
+    }
+
+    /// The bytes that the copies of this node may take.
+    pub(super) fn copies_budget(&self) -> usize {
+        let share = match self.node.memory.limit(&self.settings) {
+            0 => usize::MAX,
+            limit => usize::try_from(limit / LIMIT_SHARE).unwrap_or(usize::MAX),
+        };
+        self.settings.hot_key_memory.min(share)
+    }
+
+    /// Sends the queued requests for leases, if they are due.
+    #[inline]
+    pub(in crate::router) fn send_lease_requests(&mut self) {
+        if !self.nearby.requests.queued.is_empty() && self.now.instant() >= self.nearby.requests.due_at {
+            self.send_queued_lease_requests();
+        }
+    }
+
+    #[cold]
+    fn send_queued_lease_requests(&mut self) {
+        self.nearby.requests.due_at = self.now.instant() + RENEWAL_INTERVAL;
+        let mut batches: BTreeMap<PeerIndex, Vec<Wanted>> = BTreeMap::new();
+        for (peer, wanted) in mem::take(&mut self.nearby.requests.queued) {
+            let batch = batches.entry(peer).or_default();
+            batch.push(wanted);
+            if batch.len() == KEYS_PER_REQUEST {
+                self.request_leases(peer, mem::take(batch));
+            }
+        }
+        for (peer, batch) in batches.into_iter().filter(|(_, batch)| !batch.is_empty()) {
+            self.request_leases(peer, batch);
+        }
+    }
+
+    fn request_leases(&mut self, peer: PeerIndex, batch: Vec<Wanted>) {
+        let (grantor, sent_at) = (self.links[peer].member(), self.now.instant());
+        // A token means nothing to another incarnation than the one that has issued it.
+        let key = |wanted: &Wanted| (wanted.db, wanted.name.clone(), wanted.token_for(grantor));
+        let (holder, max_size) = (self.node.id, self.settings.hot_key_max_size);
+        let request = LeaseRequest { holder, max_size, keys: batch.iter().map(key).collect() };
+        self.call_peer(peer, &LEASE, &request, move |router, grants: Option<Vec<Grant>>| {
+            let mut grants = grants.filter(|_| router.links[peer].member() == grantor).into_iter().flatten();
+            for wanted in &batch {
+                router.take_grant(wanted, grants.next().unwrap_or(Err(Failure::Busy)), grantor, sent_at);
+            }
+        });
+    }
+
+    fn take_grant(&self, wanted: &Wanted, grant: Grant, grantor: Member, sent_at: BootTime) {
+        let copies = &self.node.hot_copies;
+        let granted = match grant {
+            Ok(granted) => granted,
+            Err(failure) => return copies.fail(wanted, failure, self.now.instant()),
+        };
+        // Time synchronization may slew the two clocks apart by a fifth, and the time of a turn may be one tick old.
+        let length = (granted.length * 4 / 5).saturating_sub(Duration::from_nanos(COARSE_TICK));
+        let (renew_at, until, wall) = (sent_at + length / 2, sent_at + length, (sent_at, granted.wall));
+        let lease = ReadLease { grantor, token: granted.token, renew_at, until, wall };
+        let Some(records) = granted.records else { return copies.renew(wanted, lease) };
+        copies.install(wanted, lease, self.copies_budget(), |shard, key| {
+            let (out, limits, mut locked) = (&mut Reply::default(), &self.settings.limits, [shard]);
+            let db = Db::new(Locked::new(&mut locked, 1), wanted.db, 0, Access::default());
+            carry::replay(&mut Cx { db, keys: &[key], out, random: 0, limits, waited: false }, key, &records)
+                .is_ok()
+        });
+    }
+}
