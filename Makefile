@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures balance peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # How many random commands `make oracle` compares in each version of RESP, in a quarter of an hour; `make test` compares
@@ -111,6 +111,9 @@ bench: setup build ## Measures single functions: some minutes after a change
 
 figures: setup build ## Measures Ringfort beside Valkey and Redis, and rewrites docs/figures.md (ten minutes at most)
 	@exec benches/figures/run
+
+balance: setup build ## Measures hot keys, balancing by load, idle nodes and many shards (ten minutes)
+	@exec benches/balance/run
 
 peers: setup build ## Measures Ringfort beside Redis and Valkey: CPU time, memory, clusters (over an hour)
 	@exec benches/peers/run
