@@ -550,10 +550,19 @@ mod tests {
         promiser.beat(ms(1_000), member(2, 1), &beat(7));
         assert_eq!(promiser.beat(ms(1_100), member(2, 1), &beat(7)), None);
         assert_eq!(promiser.beat(ms(1_100), member(2, 1), &beat(6)), None);
+        assert_eq!(ask(&mut promiser, 3, member(2, 1)), []);
         promiser.turn_began(ms(1_200));
         assert!(promiser.may_refuse(member(2, 1)));
-        assert_eq!(ask(&mut promiser, 3, member(1, 1)).len(), 1);
         assert_eq!(ask(&mut promiser, 3, member(2, 1)), []);
+        assert_eq!(ask(&mut promiser, 2, member(2, 1)), []);
+    }
+
+    #[test]
+    fn asks_about_different_nodes_may_overtake_each_other() {
+        let mut promiser = promiser();
+        promiser.turn_began(ms(1_200));
+        assert_eq!(ask(&mut promiser, 5, member(1, 1)), [member(1, 1)]);
+        assert_eq!(ask(&mut promiser, 4, member(2, 1)), [member(2, 1)]);
     }
 
     #[test]

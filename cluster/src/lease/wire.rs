@@ -6,7 +6,8 @@
 //! may append fields to a body: what stands after the known fields is skipped. Integers are little-endian.
 //!
 //! Replay: beats and asks carry a counter that rises within the sender's incarnation, and the receiver drops what is
-//! not newer. Answers and refusals are facts that stay true, so saying them twice does no harm. A consent is soon
+//! not newer; asks are compared with the last one about the same node.
+//! Answers and refusals are facts that stay true, so saying them twice does no harm. A consent is soon
 //! stale: it carries the time of its probe by the clock of the leader, which judges by that. The datagrams are not
 //! encrypted: they hold nothing secret.
 
