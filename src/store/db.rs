@@ -235,6 +235,12 @@ impl<'a> Db<'a> {
         self.locked.shards.iter().any(|shard| shard.core.role == Role::Replica)
     }
 
+    /// Recalls the read leases of a key, without waiting. Returns whether it has none, so that a command that only reads may
+    /// change it.
+    pub fn is_unleased(&mut self, key: Key<'_>) -> bool {
+        self.shard_mut(key).core.recall_unclaimed(key.hash)
+    }
+
     /// Opens a key for change. A key that has expired is removed first.
     pub fn edit<'k>(&mut self, key: Key<'k>) -> Edit<'_, 'k> {
         self.edit_in(self.number, key)

@@ -178,7 +178,7 @@ fn count(cx: &mut Cx<'_>, key: Key<'_>) -> Result<Done, CommandError> {
     }
     let cardinality = sketch.cardinality()?;
     cx.out.int(cardinality);
-    if cx.db.is_copy() {
+    if cx.db.is_copy() || !cx.db.is_unleased(key) {
         return Ok(Done::Read);
     }
     let bytes = cardinality.to_le_bytes();

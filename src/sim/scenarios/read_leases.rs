@@ -79,6 +79,25 @@ fn every_kind_of_write_waits_for_the_recall() {
 }
 
 #[test]
+fn pfcount_stores_no_count_in_a_leased_key() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(4, &[]).await;
+        let (key, primary, holder) = hot_key(&cluster);
+        links::change(primary, holder, |link| link.delay = Duration::from_millis(25));
+        let (mut reader, mut owner) = (cluster.connect(holder).await, cluster.connect(primary).await);
+        // The top bit of the header says that the stored count is outdated.
+        let is_outdated = ["GETBIT", key.as_str(), "120"];
+        assert_eq!(owner.call(&["PFADD", &key, "a", "b"]).await, 1);
+        heat(&cluster, holder, &mut reader, &is_outdated).await;
+        assert_eq!(owner.call(&["PFCOUNT", &key]).await, 2);
+        assert_eq!(owner.call(&is_outdated).await, reader.call(&is_outdated).await);
+        sim::sleep(300).await;
+        assert_eq!(owner.call(&["PFCOUNT", &key]).await, 2);
+        assert_eq!(owner.call(&is_outdated).await, 0);
+    });
+}
+
+#[test]
 fn a_holder_that_hangs_delays_a_write_for_one_lease_at_most() {
     sim::run(2, async || {
         let cluster = Cluster::of(4, &["--lease-ms", "5000"]).await;
