@@ -4,7 +4,7 @@ use std::{cmp::Reverse, thread::sleep, time::Duration};
 
 use serde::de::DeserializeOwned;
 
-use super::{client::Client, cluster::shorten, usage::size};
+use super::{client::Client, cluster::shorten, usage};
 use crate::{
     commands::load::{BigKey, BigKeys, HotKeys, KeyName},
     control::balancer::DryRun,
@@ -24,6 +24,15 @@ const MOVES_SHOWN: usize = 40;
 fn ask<T: DeserializeOwned>(client: &mut Client, command: &[&str]) -> Result<T, String> {
     serde_json::from_str(&client.call(command)?)
         .map_err(|error| format!("the node's reply cannot be read: {error}"))
+}
+
+/// Like [`usage::size`], with smaller units for what single keys take.
+fn size(bytes: u64) -> String {
+    match bytes {
+        0..1_024 => format!("{bytes} B"),
+        1_024..1_048_576 => format!("{:.1} KB", bytes as f64 / 1_024.0),
+        _ => usage::size(bytes),
+    }
 }
 
 fn name(name: &KeyName) -> String {
