@@ -64,7 +64,7 @@ def test_glide_reads_from_the_replicas_that_its_mode_names(zoned, keys, mode):
     if mode == "PRIMARY":
         assert (east, west, north) == (0, 0, 0)
     elif mode == "PREFER_REPLICA":
-        assert min(east, west, north) > len(keys) // 6
+        assert east + west + north == len(keys)
     else:
         # A third of the keys has its primary in the zone, and no replica there.
         assert west > len(keys) // 2
