@@ -148,7 +148,8 @@ impl HotCopies {
     }
 
     /// Notes a read of a hot key. If its copy is valid, calls `read` with a shard, the key as it is stored there, and the
-    /// primary's time in Unix milliseconds. Returns the result of `read`, and the request that the caller has to send, if any. No key is added beyond `budget` bytes.
+    /// primary's time in Unix milliseconds. Returns the result of `read`, and the request that the caller has to send, if any.
+    /// No key is added beyond `budget` bytes.
     #[inline]
     pub fn read<R>(
         &self,

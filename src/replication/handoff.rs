@@ -5,8 +5,8 @@
 //!   not, the primary asks to take it off the list. In `sync` mode writes wait until then, so a replica that has stopped
 //!   answering goes earlier, provided that enough others are left.
 //! - *A planned switch*: when the successor that the planner has named is in sync and close behind, the primary recalls
-//!   its read leases, seals the shard, waits until the successor has acknowledged the last offset, and asks for the new epoch. It unseals only
-//!   when a topology has settled the matter. If that takes too long, it asks the council to take the plan back, which
+//!   its read leases, seals the shard, waits until the successor has acknowledged the last offset, and asks for the new epoch.
+//!   It unseals only when a topology has settled the matter. If that takes too long, it asks the council to take the plan back, which
 //!   competes with the switch on the same version.
 //! - *A primary that cannot lead*, because it lacks the log with which its epoch began, resigns, and the leader looks
 //!   for another one.

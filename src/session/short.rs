@@ -2,7 +2,8 @@
 //!
 //! The general path ([`Session::command`]) checks the state of the session and the node per command; here it is checked
 //! once for many commands. Both paths have the same results: replies, effects, order, and all that is counted and
-//! logged. Only the short path uses `replica-reads`. A command that the short path does not take has left no trace, and takes the general path.
+//! logged. Only the short path uses `replica-reads`. A command that the short path does not take has had no effect, and
+//! takes the general path.
 
 use ringfort_cluster::{Epoch, Offset};
 use ringfort_protocol::Args;

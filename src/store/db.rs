@@ -765,7 +765,7 @@ impl<'k> Edit<'_, 'k> {
             if self.shard.core.undo.is_some() {
                 self.shard.save(self.db, self.key, self.place);
             }
-            // Writes have waited for the recall already. This keeps any other change from being hidden by renewals.
+            // Write commands have waited for the recall. After any other change, a lease must not be renewed with the old value.
             self.shard.core.recall_unclaimed(self.key.hash);
             self.shard.core.note_change(self.db, self.key);
             self.shard.core.touch(self.db, self.key, self.place.is_some(), By::Command);

@@ -82,7 +82,7 @@ stats! {
     held;
     /// Reads that were answered from the copy of a hot key.
     copy_reads;
-    /// Reads that were answered from a replica because of `replica-reads`.
+    /// Reads that were answered from a replica, because of `READONLY` or `replica-reads`.
     replica_reads;
     /// Read leases that this node has recalled.
     recalls;

@@ -1,4 +1,4 @@
-//! Thins out the leader's heartbeats to learners.
+//! Reduces the rate of the leader's heartbeats to learners.
 //!
 //! A learner neither votes nor calls elections, so a heartbeat that says nothing new only costs both nodes CPU time. The leader
 //! answers it in the learner's place, with the answer that the learner has given before. A learner's answers count for no quorum.

@@ -388,7 +388,7 @@ fn leads_nobody(metrics: &RaftMetrics<Types>) -> bool {
     metrics.current_leader == Some(metrics.id) && members.eq([metrics.id])
 }
 
-/// Whether this node neither votes nor leads, so that no election or heartbeat of its own is ever due.
+/// Whether this node is a learner. A learner starts no elections and sends no heartbeats, so it needs no timers.
 fn only_learns(metrics: &RaftMetrics<Types>) -> bool {
     let configurations =
         [metrics.membership_config.membership(), metrics.committed_membership_config.membership()];
@@ -425,8 +425,8 @@ impl Configuration {
     }
 }
 
-/// Publishes Raft's status, has a snapshot made when the log's file fills up, and stops Raft's clock while this node
-/// leads nobody but itself, or only learns.
+/// Publishes Raft's status, has a snapshot made when the log's file fills up, and disables Raft's timers while this
+/// node is a learner, or the leader of a cluster without other members.
 ///
 /// It must not ask Raft anything each time: Raft publishes its metrics anew after each question, so the two would keep
 /// each other busy for ever.

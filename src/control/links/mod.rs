@@ -37,7 +37,7 @@ const ROUND: Duration = Duration::from_millis(200);
 const IDLE_ROUNDS: usize = 25;
 
 /// In a cluster of more than this many nodes, fewer probes are sent while all is well: a voter and another node probe each other
-/// once in [`SPARSE_ROUNDS`], and a node that does not vote probes one of its kind in every other round.
+/// once in [`SPARSE_ROUNDS`], and a node that does not vote probes another such node in every second round.
 const DENSE_NODES: usize = 8;
 const SPARSE_ROUNDS: usize = 5;
 

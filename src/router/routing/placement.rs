@@ -123,6 +123,7 @@ impl Router {
         match self.routes.place_of(shards.iter().copied()).unwrap_or(Place::Here) {
             // Each node gets the list of its shards. The parts are sent together, so all nodes must be reachable.
             Place::Peer(_) | Place::Several if matches!(request.command.run, Run::EachShard(_)) => {
+                // Every shard is checked, so that all missing connections are requested at once.
                 let are_reachable =
                     shards.iter().filter(|shard| !self.routes.is_reachable(**shard, &self.links)).count()
                         == 0;

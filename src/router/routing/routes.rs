@@ -146,7 +146,7 @@ impl Routes {
         }
     }
 
-    /// Whether this node or a connected peer serves a shard. Has the link to that peer connected.
+    /// Whether this node or a connected peer serves a shard. Requests a connection to that peer if there is none.
     pub(super) fn is_reachable(&self, shard: ShardId, links: &Links) -> bool {
         match self.of_shard(shard) {
             Route::Here => true,

@@ -60,6 +60,7 @@ pub(super) enum Timing {
 fn recall_for_part(core: &mut Core, held: &Held, now: BootTime) -> bool {
     match held {
         Held::All => core.recall_all(now),
+        // No short circuit, so that all recalls are sent at once.
         Held::Keys(hashes) => hashes.iter().filter(|hash| !core.recall_key(**hash, now)).count() == 0,
     }
 }
