@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures balance peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures balance console screenshots peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # How many random commands `make oracle` compares in each version of RESP, in a quarter of an hour; `make test` compares
@@ -16,7 +16,7 @@ FUZZ := fuzz/.manifest
 # What checks the dependencies, where scripts/setup has put it or the system has it; empty: it is missing.
 DENY = $(shell PATH="$$PATH:.venv/deny/bin" command -v cargo-deny)
 # Python modules whose types `make lint` checks, and programs, whose names do not end in .py.
-PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py groups.py importing.py listeners.py machine.py mappings.py network.py nodes.py writers.py) \
+PYTHON := benches protocol/tests/redis $(addprefix tests/clients/,bank.py caches.py console.py groups.py importing.py listeners.py machine.py mappings.py network.py nodes.py writers.py) \
 	$(addprefix tests/frameworks/,celery_tasks.py programs.py rq_jobs.py)
 PROGRAMS = $(shell grep -rlI 'env python3' benches scripts) tests/redis_py/run
 # How long `make sim` and `make faults` run.
@@ -49,9 +49,10 @@ lint-rust:
 	MAKEFLAGS= $(CARGO) clippy --workspace --all-targets --locked --quiet -- -D warnings
 	rustfmt --edition 2024 --check benches/peers/paced.rs
 
-lint: setup lint-rust ## Checks format and lints of Rust and Python sources, types of the latter, and licences; changes nothing
+lint: setup lint-rust ## Checks format, lints and types of the Rust, Python and JavaScript sources, and licences; changes nothing
 	@# Not the advisories, since they lie where not every machine can reach them: `make deny` looks at those, too.
 	$(if $(DENY),$(DENY) --locked --log-level error check --hide-inclusion-graph bans licenses sources)
+	[ ! -d console/node_modules ] || npm run --prefix console --silent lint
 	.venv/bin/ruff check . $(PROGRAMS)
 	.venv/bin/ruff format --check . $(PROGRAMS)
 	@# mypy takes one program at a time.
@@ -105,6 +106,7 @@ verify: lint ## The gate: format, lints, tests, docs; changes nothing
 fix: ## Formats, and applies the lints' own corrections
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged --quiet
 	$(CARGO) fmt --all
+	[ ! -d console/node_modules ] || npm run --prefix console --silent fix
 
 bench: setup build ## Measures single functions: some minutes after a change
 	@exec benches/functions/run
@@ -114,6 +116,12 @@ figures: setup build ## Measures Ringfort beside Valkey and Redis, and rewrites 
 
 balance: setup build ## Measures hot keys, balancing by load, idle nodes and many shards (ten minutes)
 	@exec benches/balance/run
+
+console: setup build ## Measures the CPU time of an open console, and how soon it shows a failover and a join (eight minutes)
+	@exec .venv/bin/python benches/console/run
+
+screenshots: setup build ## Takes the picture of the console in the README
+	@exec .venv/bin/python scripts/screenshots
 
 peers: setup build ## Measures Ringfort beside Redis and Valkey: CPU time, memory, clusters (over an hour)
 	@exec benches/peers/run
@@ -141,5 +149,5 @@ image: ## Builds a container image into dist/
 	@scripts/dist image
 
 clean: ## Removes builds, the packages of the tests and the data of `make run`
-	rm -rf target dist .venv ringfort-data tests/clients/node/node_modules tests/frameworks/.venv \
-		tests/frameworks/node/node_modules tests/redis_py/.venv
+	rm -rf target dist .venv ringfort-data console/node_modules tests/clients/node/node_modules \
+		tests/frameworks/.venv tests/frameworks/node/node_modules tests/redis_py/.venv

@@ -29,7 +29,7 @@ use crate::{
     env::Clock,
     ops::{
         Ops,
-        http::Server,
+        http::{Server, Ticket},
         login::{AtStart, Caller},
     },
     replication::wire,
@@ -262,8 +262,9 @@ pub fn admin(input: &[u8]) {
     });
     ADMIN.with(|(runtime, server)| {
         let (mut client, stream) = tokio::io::duplex(1 << 16);
-        let served = Arc::clone(server)
-            .converse(stream, Caller { address: (Ipv4Addr::LOCALHOST, 1).into(), names: Vec::new() });
+        let (address, ticket) = ((Ipv4Addr::LOCALHOST, 1).into(), Ticket::default());
+        let caller = Caller { address, local: address, is_tls: false, names: Vec::new() };
+        let served = Arc::clone(server).converse(stream, caller, &ticket);
         let asked = async {
             // The server may have closed the connection before it has read everything.
             let _ = client.write_all(input).await;

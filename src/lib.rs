@@ -29,7 +29,7 @@
 //!
 //! `sim`, which only the unit tests contain, runs whole clusters of this code in one thread, under faults.
 //!
-//! [`ops`] shows what all of these publish: metrics, health and the log, by HTTP on the admin port.
+//! [`ops`] shows what all of these publish: metrics, health, the log and the console, by HTTP on the admin port.
 //!
 //! Dependencies point one way: `net` → `session` → `router` → `commands` → `dump` → `store`, with `replication`
 //! beside `router`; `tests/layering.rs` has the whole list. State machines take bytes, messages and the time as

@@ -8,7 +8,7 @@
 use crate::{OwnedArgs, ParseError};
 
 /// Splits `line`, which has no line end and no NUL, into words.
-pub(crate) fn split(line: &[u8]) -> Result<OwnedArgs, ParseError> {
+pub fn split(line: &[u8]) -> Result<OwnedArgs, ParseError> {
     let mut words = OwnedArgs::default();
     let mut rest = line;
     loop {

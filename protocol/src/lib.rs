@@ -26,6 +26,7 @@ pub mod slot_rule;
 
 pub use args::{Args, OwnedArgs, Span};
 pub use error::ParseError;
+pub use inline::split as split_inline;
 pub use long_double::LongDouble;
 pub use reply::Resp;
 pub use reply_reader::{Elements, ReplyScanner, elements, reply_len};

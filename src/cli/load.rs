@@ -21,13 +21,13 @@ const NAME_COLUMNS: usize = 120;
 /// A table shows at most this many moves.
 const MOVES_SHOWN: usize = 40;
 
-fn ask<T: DeserializeOwned>(client: &mut Client, command: &[&str]) -> Result<T, String> {
+pub(super) fn ask<T: DeserializeOwned>(client: &mut Client, command: &[&str]) -> Result<T, String> {
     serde_json::from_str(&client.call(command)?)
         .map_err(|error| format!("the node's reply cannot be read: {error}"))
 }
 
 /// Like [`usage::size`], with smaller units for what single keys take.
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     match bytes {
         0..1_024 => format!("{bytes} B"),
         1_024..1_048_576 => format!("{:.1} KB", bytes as f64 / 1_024.0),
@@ -35,7 +35,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn name(name: &KeyName) -> String {
+pub(super) fn name(name: &KeyName) -> String {
     let Some(key) = &name.key else { return "(a key that you may not read)".into() };
     let shown = escape::line(&key.chars().take(NAME_COLUMNS).collect::<String>());
     if key.chars().count() > NAME_COLUMNS { format!("{shown}…") } else { shown }

@@ -1,5 +1,5 @@
-//! The command line: `ringfort server`, `ringfort cert`, `ringfort cluster …`, `ringfort doctor`, `ringfort import`,
-//! `ringfort restore` and `ringfort generate`.
+//! The command line: `ringfort server`, `ringfort cert`, `ringfort cluster …`, `ringfort doctor`, `ringfort top`,
+//! `ringfort import`, `ringfort restore` and `ringfort generate`.
 
 #[macro_use]
 mod output;
@@ -17,6 +17,7 @@ mod loss;
 mod restore;
 mod server;
 mod tls;
+mod top;
 mod transfer;
 mod usage;
 mod variables;
@@ -46,6 +47,8 @@ enum Command {
     Cluster(cluster::Args),
     /// Says what is wrong with a running cluster and its machines, and what to do about it
     Doctor(doctor::Args),
+    /// Shows the nodes, the hot keys and the latest events of a cluster, live
+    Top(top::Args),
     /// Brings over the data of a Redis or Valkey server while it runs
     Import(import::Args),
     /// Brings files into a cluster: RDB files, append-only files, snapshots
@@ -61,6 +64,7 @@ pub fn run() -> ExitCode {
         Command::Cert(args) => cert::run(&args),
         Command::Cluster(args) => cluster::run(&args),
         Command::Doctor(args) => return doctor::run(&args),
+        Command::Top(args) => top::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::Generate(args) => generate::run(&args, Cli::command()),

@@ -249,7 +249,7 @@ pub fn let_in_by_certificate(node: &Node, now: Now, client: &mut Client, names: 
 }
 
 /// Makes the client a user. Returns `false` if the user was deleted meanwhile.
-fn let_in(node: &Node, client: &mut Client, user: Arc<User>) -> bool {
+pub fn let_in(node: &Node, client: &mut Client, user: Arc<User>) -> bool {
     client.become_user(user);
     // It may have been deleted since the look-up, before others could see that this client has it.
     let exists = client.renew_user(&node.users);

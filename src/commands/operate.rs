@@ -6,7 +6,7 @@ pub(super) const COMMANDS: &[Command] = &[RINGFORT];
 
 const RINGFORT: Command = Command {
     name: "ringfort",
-    summary: "Operates the cluster: STATUS, REPORT, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], LOSS, RECOVER",
+    summary: "Operates the cluster: STATUS, REPORT, FIGURES, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], PREFIXES [count], LOSS, RECOVER",
     group: Group::Cluster,
     since: "0.1.0",
     arity: -2,

@@ -503,6 +503,8 @@ pub static DIRECTIVES: &[Directive] = &[
             Ok(())
         },
     },
+    flag!("console", console),
+    Directive { scope: Scope::Cluster, ..text!("console-hosts", console_hosts).at(When::Running) },
     Directive {
         name: "sentinel-masters",
         aliases: &[],

@@ -200,6 +200,10 @@ pub struct Settings {
     pub admin_port: u16,
     /// Which requests there need a login.
     pub admin_auth: AdminAuth,
+    /// Whether the admin port serves the console and its API.
+    pub console: bool,
+    /// Further host names of the console, with spaces between.
+    pub console_hosts: String,
     /// Names of masters that clients which know Sentinel may ask for, with spaces between. Others are known once somebody
     /// has asked for them.
     pub sentinel_masters: String,
@@ -330,6 +334,8 @@ impl Default for Settings {
             cluster_port: 0,
             admin_port: 0,
             admin_auth: AdminAuth::Changes,
+            console: true,
+            console_hosts: String::new(),
             sentinel_masters: "mymaster".into(),
             sentinel_port: 0,
             bus_port: 0,
@@ -452,8 +458,8 @@ impl Plan {
         if self.replicas.is_some() {
             return Err(Refused::bad("replicas", WAITS));
         }
-        const NEW: [&str; 5] =
-            ["stream-idmp-", "strict-write-order", "hot-key-", "replica-reads", "balance-by-load"];
+        const NEW: [&str; 6] =
+            ["console", "stream-idmp-", "strict-write-order", "hot-key-", "replica-reads", "balance-by-load"];
         let is_new = |name: &&String| NEW.iter().any(|prefix| name.starts_with(prefix));
         if let Some(name) = self.of_cluster.keys().find(is_new) {
             return Err(Refused::bad(name, WAITS));

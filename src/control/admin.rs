@@ -5,8 +5,12 @@ use std::{sync::Arc, time::Duration};
 use ringfort_cluster::{Change, Node, NodeId, NodeState, Refused, Topology, events::Kind};
 use ringfort_protocol::Args;
 
-use super::{Control, events, report, status};
-use crate::commands::CommandError;
+use super::{
+    Control, events,
+    inspect::{Topic, figures::Figures},
+    report, status,
+};
+use crate::{commands::CommandError, log::escape};
 
 /// How long a node that is to be removed may take to leave the council: some elections and changes of it.
 const COUNCIL_LIMIT: Duration = Duration::from_secs(10);
@@ -21,6 +25,8 @@ pub enum Admin {
     Status,
     /// What this node knows of itself and its machine: JSON.
     Report,
+    /// The current figures of all nodes: JSON.
+    Figures,
     /// What happened to the cluster after the event with this number: JSON.
     Events(u64),
     /// This text is to be one of the events.
@@ -59,6 +65,7 @@ impl Admin {
         match text(1)?.to_ascii_lowercase().as_str() {
             "status" => Ok(Self::Status),
             "report" => Ok(Self::Report),
+            "figures" => Ok(Self::Figures),
             "events" => match text(2).unwrap_or_else(|_| "0".into()).parse() {
                 Ok(after) => Ok(Self::Events(after)),
                 Err(_) => Err(CommandError::other("ERR RINGFORT EVENTS takes the number of an event")),
@@ -73,8 +80,8 @@ impl Admin {
             "recover" => Ok(Self::Recover),
             "accept-loss" => Ok(Self::AcceptLoss),
             _ => Err(CommandError::other(
-                "ERR RINGFORT takes STATUS, REPORT, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, \
-                 PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], LOSS, RECOVER or ACCEPT-LOSS",
+                "ERR RINGFORT takes STATUS, REPORT, FIGURES, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, \
+                 PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], PREFIXES [count], LOSS, RECOVER or ACCEPT-LOSS",
             )),
         }
     }
@@ -86,6 +93,10 @@ impl Control {
         match what {
             Admin::Status => Ok(status::json(&self.node, &self.council)),
             Admin::Report => Ok(report::json(&self.node, &self.beats, self.usage())),
+            Admin::Figures => {
+                let figures = Figures::from(self.inspect(Topic::Figures, None).await);
+                Ok(escape::line(&serde_json::to_string(&figures).expect("plain data")))
+            }
             Admin::Events(after) => Ok(events::json(&self.node, after)),
             Admin::Note(text) => {
                 self.ask(Change::Note { kind: Kind::Note, node: None, text: events::cut(text) }).await

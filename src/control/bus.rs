@@ -13,7 +13,7 @@ use ringfort_cluster::{NodeId, codec, council::Council};
 use tokio::sync::mpsc;
 
 use super::{
-    balancer,
+    Control, balancer,
     beats::Beats,
     configure, reachability, saving, survey,
     transport::{self, Ask, Told},
@@ -39,6 +39,8 @@ pub struct Served {
     pub node: Arc<OnceLock<Arc<Node>>>,
     /// The way to the beat thread, once that runs.
     pub beats: Arc<OnceLock<Arc<Beats>>>,
+    /// The state of the control thread, once that runs.
+    pub control: Arc<OnceLock<Arc<Control>>>,
     /// How callers prove themselves.
     pub bus: Arc<Bus>,
     /// This node's part in the council.
@@ -160,6 +162,10 @@ impl Served {
                     Some(node) => Told::Load(balancer::report(node)),
                     None => return,
                 },
+                Ok(Ask::Inspect(topic)) => Told::Inspected(match self.control.get() {
+                    Some(control) => Arc::clone(control).answer_peer(&topic).await,
+                    None => Err("it is starting".into()),
+                }),
                 Ok(Ask::DialBack(member)) => {
                     let topology = self.council.topology().load_full();
                     Told::DialBack(reachability::dial_back(&self.bus, &topology, member).await)

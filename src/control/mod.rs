@@ -19,6 +19,7 @@ mod disk;
 mod dropped_copies;
 pub mod events;
 mod handover;
+pub mod inspect;
 mod links;
 pub mod loss;
 pub mod majority;
@@ -67,6 +68,7 @@ use crate::{
     node::Node,
     replication::roles,
     runtime::{lock::lock, tasks, ticks},
+    telemetry::history::History,
 };
 
 /// How often the conductor runs if nothing wakes it.
@@ -156,6 +158,9 @@ pub struct Control {
     /// Held by whoever looks after a slot rule that this node has proposed.
     slot_rule: tokio::sync::Mutex<()>,
     oom_history: Mutex<usage::OomHistory>,
+    history: Mutex<History>,
+    /// The connections for [`inspect`].
+    inspections: Calls,
     /// Held while this node announces its capacity, so that announcements stay in order.
     announcing: tokio::sync::Mutex<()>,
 }
@@ -168,6 +173,7 @@ pub fn start(start: Start) -> Arc<Control> {
         refusals: start.refusals,
         info: start.info,
         council: start.council,
+        inspections: Calls::new(Arc::clone(start.calls.bus())),
         calls: start.calls,
         beats: start.beats,
         tell: start.tell,
@@ -177,6 +183,7 @@ pub fn start(start: Start) -> Arc<Control> {
         removed: Notify::new(),
         slot_rule: tokio::sync::Mutex::default(),
         oom_history: Mutex::default(),
+        history: Mutex::default(),
         announcing: tokio::sync::Mutex::default(),
     });
     tasks::control("names", Arc::clone(&control).follow_names());
@@ -194,7 +201,7 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
     tasks::control("dropped copies", Arc::clone(&control).report_dropped_copies());
-    tasks::control("oom errors", Arc::clone(&control).watch_oom_errors());
+    tasks::control("samples", Arc::clone(&control).take_samples());
     tasks::control("fencing", Arc::clone(&control).enforce_fence());
     tasks::control("generation", Arc::clone(&control).announce_generation());
     tasks::control("majority", Arc::clone(&control).watch_majority());
@@ -430,6 +437,15 @@ impl Control {
                     What::Save { is_whole, waits } => this.save(is_whole, waits).await,
                 });
             });
+        }
+    }
+
+    /// Samples the figures of which the node keeps a history, for as long as it runs.
+    async fn take_samples(self: Arc<Self>) {
+        loop {
+            self.sample_oom_errors();
+            self.advance_history();
+            ticks::tick(usage::SAMPLE).await;
         }
     }
 

@@ -105,14 +105,16 @@ impl Status {
 
 /// The cluster as this node sees it, as JSON.
 pub fn json(node: &Node, council: &Council) -> String {
-    escape::line(&serde_json::to_string(&status(node, council)).expect("plain data"))
+    escape::line(
+        &serde_json::to_string(&of_topology(node, council, &node.topology.load())).expect("plain data"),
+    )
 }
 
-fn status(node: &Node, council: &Council) -> Status {
-    let topology = node.topology.load();
+/// The status of the cluster with this topology. Its nodes are in the order of those of the topology.
+pub fn of_topology(node: &Node, council: &Council, topology: &Topology) -> Status {
     let configuration = council.configuration();
-    let wanted = place(&topology, &BTreeSet::new());
-    let awaited = restoring::awaited(node, &topology);
+    let wanted = place(topology, &BTreeSet::new());
+    let awaited = restoring::awaited(node, topology);
     let nodes = topology.nodes.values().map(|known| {
         let info = &known.info;
         let member = info.member();
@@ -133,10 +135,10 @@ fn status(node: &Node, council: &Council) -> Status {
             replica_of: count(&replica),
             in_sync: count(&|shard| replica(shard) && shard.is_in_sync(member)),
             awaited_for: awaited.get(&info.id).copied().unwrap_or(0),
-            lag: lag(node, &topology, member),
+            lag: lag(node, topology, member),
         }
     });
-    let progress = progress(&topology, &wanted);
+    let progress = progress(topology, &wanted);
     let lost = node.majority.lost_since();
     Status {
         cluster: topology.cluster.to_string(),
@@ -146,14 +148,14 @@ fn status(node: &Node, council: &Council) -> Status {
         // Without a majority there is no leader, whatever this node heard last.
         leader: council.leader().filter(|_| lost.is_none()).map(|leader| leader.to_string()),
         shards: topology.shards.len(),
-        shards_without_primary: without_primary(&topology),
-        shards_short_of_copies: short_of_copies(&topology),
+        shards_without_primary: without_primary(topology),
+        shards_short_of_copies: short_of_copies(topology),
         replication_mode: topology.settings.durability.mode.name().into(),
         shards_awaiting_consent: topology.awaiting_consent(),
         shards_refusing_writes: topology.refusing_writes(),
         moves_left: progress.moves_left + progress.switches_left + progress.drops_left,
         mixed: topology.is_upgrading(),
-        degraded: degradation::of_cluster(node, &topology),
+        degraded: degradation::of_cluster(node, topology),
         nodes: nodes.collect(),
     }
 }

@@ -69,6 +69,8 @@ pub enum Ask {
     Conditions,
     /// The load of the node. Only asked in format 6.
     Load,
+    /// A [topic](super::inspect::Topic) as JSON. Only asked once an upgrade is complete.
+    Inspect(String),
 }
 
 /// The answer.
@@ -93,6 +95,8 @@ pub enum Told {
     Conditions(Vec<Condition>),
     /// The load of the node.
     Load(load::Report),
+    /// The answer about a topic as JSON, or why there is none.
+    Inspected(Result<String, String>),
 }
 
 /// The way to other nodes.

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
     time::Duration,
 };
 
@@ -11,14 +10,10 @@ use ringfort_cluster::room::Shortfall;
 use serde::{Deserialize, Serialize};
 
 use super::Control;
-use crate::{
-    node::Node,
-    runtime::{lock::lock, ticks},
-    store::Policy,
-};
+use crate::{node::Node, runtime::lock::lock, store::Policy};
 
 /// How often the count of OOM errors is sampled.
-const SAMPLE: Duration = Duration::from_secs(1);
+pub(super) const SAMPLE: Duration = Duration::from_secs(1);
 
 /// Samples that are kept: five minutes.
 const SAMPLES: usize = 300;
@@ -75,13 +70,10 @@ fn observe(node: &Node) -> (u64, (u64, Policy)) {
 }
 
 impl Control {
-    /// Samples the count of OOM errors for as long as the node runs.
-    pub(super) async fn watch_oom_errors(self: Arc<Self>) {
-        loop {
-            let (count, settings) = observe(&self.node);
-            lock(&self.oom_history).sample(count, settings);
-            ticks::tick(SAMPLE).await;
-        }
+    /// Samples the count of OOM errors. Call it once per [`SAMPLE`].
+    pub(super) fn sample_oom_errors(&self) {
+        let (count, settings) = observe(&self.node);
+        lock(&self.oom_history).sample(count, settings);
     }
 
     /// The keys and the memory of this node. Locks no shard.

@@ -84,6 +84,12 @@ impl Balancer {
         let _ = self.least_loaded().sender.send(handover).await;
     }
 
+    /// Like [`Self::assign`], but fails if that loop cannot take the connection now.
+    pub(super) fn try_assign(&self, handover: Handover) -> io::Result<()> {
+        let sent = self.least_loaded().sender.try_send(handover);
+        sent.map_err(|_| io::Error::other("its event loops are busy or have ended"))
+    }
+
     fn least_loaded(&self) -> &Inlet {
         self.0.iter().min_by_key(|inlet| inlet.load()).expect("a node has an event loop")
     }

@@ -88,8 +88,8 @@ impl Connection {
     ) -> io::Result<(Rc<Self>, Reads)> {
         let settings = of.node.config.load();
         let (peer, local) = socket.ends()?;
-        if let Some(refusal) = refusal(&of.node, &settings, &peer) {
-            return Err(refuse(of, socket, refusal));
+        if is_protected(&of.node, &settings, &peer) {
+            return Err(refuse(of, socket, PROTECTED));
         }
         socket.set_options(settings.tcp_keepalive)?;
         let now = of.node.clock.boot();
@@ -102,6 +102,9 @@ impl Connection {
             client.tls = true;
             let names = stream.channel.users(settings.tls.user_field);
             let_in_by_certificate(&of.node, of.router.borrow().now(), &mut client, &names);
+        }
+        if let Socket::Internal(_, guest) = &socket {
+            guest.log_in(&of.node, &mut client);
         }
         let (reads, writes) = socket.into_split();
         let this = Self {
@@ -489,10 +492,9 @@ impl Connection {
     }
 }
 
-/// Why a client is refused before it has said anything.
-fn refusal(node: &Node, settings: &Settings, peer: &Endpoint) -> Option<&'static str> {
-    (settings.protected_mode && !peer.is_local() && node.users.default_user().needs_no_password)
-        .then_some(PROTECTED)
+/// Whether protected mode keeps a client out.
+pub(crate) fn is_protected(node: &Node, settings: &Settings, peer: &Endpoint) -> bool {
+    settings.protected_mode && !peer.is_local() && node.users.default_user().needs_no_password
 }
 
 /// Tells a client why it is refused, as far as its socket takes it at once.

@@ -68,7 +68,7 @@ async fn accept(listener: Accepting, places: Arc<Semaphore>, ended: watch::Recei
             let answered = async {
                 match socket {
                     Socket::Tcp(stream, _) => answer(stream).await,
-                    Socket::Unix(stream, _) => answer(stream).await,
+                    Socket::Unix(stream, _) | Socket::Internal(stream, _) => answer(stream).await,
                     Socket::Tls(stream, _) => answer(stream).await,
                 }
             };

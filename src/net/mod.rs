@@ -13,6 +13,7 @@ pub mod handshakes;
 mod held;
 mod idle;
 mod intake;
+pub mod internal;
 mod link;
 mod link_watch;
 pub mod listen;
@@ -51,7 +52,10 @@ use self::{
     listen::Listener,
     socket::{Accepting, Socket},
 };
-pub(crate) use self::{connection::TOO_MANY, socket::keep_alive};
+pub(crate) use self::{
+    connection::{TOO_MANY, is_protected},
+    socket::keep_alive,
+};
 use crate::{
     bus::Bus,
     clients::{Pause, PortKind, mailbox::Arrivals, tracking::Mode},

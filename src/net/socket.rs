@@ -18,7 +18,7 @@ use tokio::{
     net::{UnixListener, UnixStream, unix},
 };
 
-use super::listen::Listener;
+use super::{internal::Guest, listen::Listener};
 use crate::{
     clients::Endpoint,
     env::net::{self, StdStream, TcpListener, TcpStream},
@@ -59,6 +59,8 @@ pub(super) enum Socket {
     Unix(UnixStream, Arc<str>),
     /// Encrypted, with the address that the client comes from. Its handshake is done.
     Tls(tls::Stream, SocketAddr),
+    /// From within the process, for this user.
+    Internal(UnixStream, Box<Guest>),
 }
 
 /// A client's socket that belongs to no event loop.
@@ -66,6 +68,7 @@ pub(super) enum DetachedSocket {
     /// With its TLS channel, if it has one.
     Tcp(StdStream, Option<Channel>),
     Unix(std::os::unix::net::UnixStream, Arc<str>),
+    Internal(std::os::unix::net::UnixStream, Box<Guest>),
 }
 
 impl DetachedSocket {
@@ -80,6 +83,7 @@ impl DetachedSocket {
                 }
             }
             Self::Unix(socket, file) => Socket::Unix(UnixStream::from_std(socket)?, file),
+            Self::Internal(socket, guest) => Socket::Internal(UnixStream::from_std(socket)?, guest),
         })
     }
 }
@@ -93,6 +97,7 @@ impl Socket {
                 DetachedSocket::Tcp(socket.into_std()?, Some(channel))
             }
             Self::Unix(socket, file) => DetachedSocket::Unix(socket.into_std()?, file),
+            Self::Internal(socket, guest) => DetachedSocket::Internal(socket.into_std()?, guest),
         })
     }
 
@@ -101,6 +106,7 @@ impl Socket {
         Ok(match self {
             Self::Tcp(stream, peer) => (Endpoint::Tcp(*peer), Endpoint::Tcp(stream.local_addr()?)),
             Self::Tls(stream, peer) => (Endpoint::Tcp(*peer), Endpoint::Tcp(stream.socket.local_addr()?)),
+            Self::Internal(_, guest) => (Endpoint::Tcp(guest.peer), Endpoint::Tcp(guest.local)),
             Self::Unix(_, file) => {
                 let end = Endpoint::Unix(Arc::clone(file));
                 (end.clone(), end)
@@ -111,7 +117,7 @@ impl Socket {
     pub(super) fn fd(&self) -> i32 {
         match self {
             Self::Tcp(stream, _) => stream.as_raw_fd(),
-            Self::Unix(stream, _) => stream.as_raw_fd(),
+            Self::Unix(stream, _) | Self::Internal(stream, _) => stream.as_raw_fd(),
             Self::Tls(stream, _) => stream.socket.as_raw_fd(),
         }
     }
@@ -122,7 +128,7 @@ impl Socket {
         let stream = match self {
             Self::Tcp(stream, _) => stream,
             Self::Tls(stream, _) => &stream.socket,
-            Self::Unix(..) => return Ok(()),
+            Self::Unix(..) | Self::Internal(..) => return Ok(()),
         };
         stream.set_nodelay(true)?;
         if keepalive == 0 {
@@ -133,7 +139,8 @@ impl Socket {
 
     /// Sends as much as the socket takes at once, and closes the connection.
     pub(super) fn end(self, bytes: &[u8]) -> io::Result<usize> {
-        self.into_split().1.try_write(bytes)
+        // The runtime has not seen a new socket become writable yet.
+        self.into_split().1.probe(&[IoSlice::new(bytes)])
     }
 
     pub(super) fn into_split(self) -> (Reads, Writes) {
@@ -142,7 +149,7 @@ impl Socket {
                 let (reads, writes) = stream.into_split();
                 (Reads::Tcp(reads), Writes::Tcp(writes))
             }
-            Self::Unix(stream, _) => {
+            Self::Unix(stream, _) | Self::Internal(stream, _) => {
                 let (reads, writes) = stream.into_split();
                 (Reads::Unix(reads), Writes::Unix(writes))
             }

@@ -1,10 +1,16 @@
-//! The admin port: metrics, health and the log by HTTP, on the control thread.
+//! The admin port: metrics, health, the log and the [console](super::console) by HTTP, on the control thread.
 //!
 //! A connection carries one request and is closed; how long it lives, how much it may send and how many there are is
 //! bounded, so a client can neither hold the control thread up nor fill its memory. What looks at every shard is
 //! gathered on another thread: agreement must not wait for that.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, OnceLock},
+    time::Duration,
+};
 
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -16,11 +22,13 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
 };
 
 use super::{
-    Ops, exposition,
+    Ops,
+    console::Console,
+    exposition,
     facts::Facts,
     health,
     login::{Caller, Denied, Needs},
@@ -31,7 +39,7 @@ use crate::{
     control::{events, status},
     env::net::{TcpListener, TcpStream},
     log,
-    runtime::tasks,
+    runtime::{lock::lock, tasks},
     tls::{Connection, Identity},
 };
 
@@ -41,11 +49,14 @@ pub const CONNECTIONS: usize = 64;
 /// Time from the first byte of a request to the last of its answer; then the connection is closed.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(5);
 
+/// The further time for a connection whose [`Ticket`] was extended.
+const EXTENSION: Duration = Duration::from_secs(25);
+
 /// Time that an answer may take to be put together, so that there is some left to send it.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// Bytes of a request's line and headers: the least that the library takes.
-const HEADER_LIMIT: usize = 8 << 10;
+/// Bytes of a request's line and headers. A browser also sends the cookies of other applications on the same host.
+const HEADER_LIMIT: usize = 32 << 10;
 
 /// Headers of a request.
 const HEADERS: usize = 64;
@@ -60,24 +71,48 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const READS: &str = "GET, HEAD";
 
 /// How clients are asked for a name and a password.
-const CHALLENGE: &str = r#"Basic realm="Ringfort", charset="UTF-8""#;
+pub(super) const CHALLENGE: &str = r#"Basic realm="Ringfort", charset="UTF-8""#;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 const UNKNOWN: &str = "the cluster does not know this node yet";
 
-type Answer = Response<String>;
+pub(super) type Answer = Response<String>;
 
 /// The server.
 pub struct Server {
     ops: Arc<Ops>,
     gathered: Arc<Semaphore>,
+    console: Arc<Console>,
+}
+
+/// The permit that one connection holds.
+#[derive(Default)]
+pub struct Ticket {
+    /// One of the [`CONNECTIONS`].
+    general: Mutex<Option<OwnedSemaphorePermit>>,
+    extended: OnceLock<Arc<OwnedSemaphorePermit>>,
+}
+
+impl Ticket {
+    /// Moves the connection to another pool and gives it more time. So slow requests to the console never keep health checks
+    /// and scrapes waiting.
+    pub(super) fn extend(&self, permit: Arc<OwnedSemaphorePermit>) {
+        self.extended.get_or_init(|| permit);
+        lock(&self.general).take();
+    }
+
+    async fn expired(&self) {
+        tokio::time::sleep(CONNECTION_LIMIT).await;
+        if self.extended.get().is_some() {
+            tokio::time::sleep(EXTENSION).await;
+        }
+    }
 }
 
 /// Takes connections in for as long as the node runs, by TLS if there are certificates for it.
-pub async fn serve(ops: Arc<Ops>, listener: TcpListener, identity: Option<Arc<Identity>>) {
-    let server = Arc::new(Server::new(ops));
+pub async fn serve(server: Arc<Server>, listener: TcpListener, identity: Option<Arc<Identity>>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS));
     // The semaphore is never closed.
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -85,8 +120,8 @@ pub async fn serve(ops: Arc<Ops>, listener: TcpListener, identity: Option<Arc<Id
             Ok((stream, peer)) => {
                 let (server, identity) = (Arc::clone(&server), identity.clone());
                 tasks::control("admin", async move {
-                    let _place = place;
-                    server.greet(stream, peer, identity.as_deref()).await;
+                    let ticket = Ticket { general: Mutex::new(Some(place)), ..Ticket::default() };
+                    server.greet(stream, peer, identity.as_deref(), &ticket).await;
                 });
             }
             Err(error) => {
@@ -100,22 +135,32 @@ pub async fn serve(ops: Arc<Ops>, listener: TcpListener, identity: Option<Arc<Id
 impl Server {
     /// Answers about this process.
     pub fn new(ops: Arc<Ops>) -> Self {
-        Self { ops, gathered: Arc::new(Semaphore::new(GATHERED_AT_ONCE)) }
+        let console = Arc::new(Console::new(Arc::clone(&ops)));
+        Self { ops, gathered: Arc::new(Semaphore::new(GATHERED_AT_ONCE)), console }
     }
 
-    async fn greet(self: Arc<Self>, socket: TcpStream, address: SocketAddr, identity: Option<&Identity>) {
+    async fn greet(
+        self: Arc<Self>,
+        socket: TcpStream,
+        address: SocketAddr,
+        identity: Option<&Identity>,
+        ticket: &Ticket,
+    ) {
         let connection = async {
+            let local = socket.local_addr()?;
             let stream = Connection::accept(socket, identity).await?;
             let names = match &stream {
                 Connection::Tls(stream) => stream.channel.users(self.ops.settings().tls.user_field),
                 Connection::Plain(_) => Vec::new(),
             };
-            self.converse(stream, Caller { address, names }).await
+            self.converse(stream, Caller { address, local, is_tls: identity.is_some(), names }, ticket).await
         };
-        match tokio::time::timeout(CONNECTION_LIMIT, connection).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "a connection of the admin port ended early"),
-            Err(_) => tracing::debug!("a client of the admin port was too slow"),
+        tokio::select! {
+            biased;
+            ended = connection => if let Err(error) = ended {
+                tracing::debug!(%error, "a connection of the admin port ended early");
+            },
+            () = ticket.expired() => tracing::debug!("a client of the admin port was too slow"),
         }
     }
 
@@ -124,10 +169,16 @@ impl Server {
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         caller: Caller,
+        ticket: &Ticket,
     ) -> io::Result<()> {
-        let service = service_fn(|request| {
+        let service = service_fn(|request: Request<Incoming>| {
             let (server, caller) = (Arc::clone(&self), caller.clone());
-            async move { Ok::<_, Infallible>(server.answer(&request, &caller).await) }
+            async move {
+                Ok::<_, Infallible>(match server.console.serves(request.uri().path()) {
+                    true => server.console.answer(request, caller, ticket).await,
+                    false => server.answer(&request, &caller).await,
+                })
+            }
         });
         let mut builder = http1::Builder::new();
         // A client that ends its sending side after the request still reads the answer.
@@ -146,7 +197,9 @@ impl Server {
             _ => {
                 let paths =
                     "there are GET /metrics, /healthz, /readyz, /status, /events and PUT /log?filter=...";
-                return plain(StatusCode::NOT_FOUND, paths);
+                let console =
+                    if self.ops.settings().console { "the console is at /" } else { "the console is off" };
+                return plain(StatusCode::NOT_FOUND, &format!("{paths}; {console}"));
             }
         };
         let is_allowed = allowed.split(", ").any(|method| method == request.method().as_str());
@@ -247,11 +300,11 @@ fn set_log(query: &str) -> Answer {
     }
 }
 
-fn plain(status: StatusCode, text: &str) -> Answer {
+pub(super) fn plain(status: StatusCode, text: &str) -> Answer {
     answer(status, TEXT, format!("{text}\n"))
 }
 
-fn answer(status: StatusCode, content_type: &'static str, body: String) -> Answer {
+pub(super) fn answer(status: StatusCode, content_type: &'static str, body: String) -> Answer {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -12,7 +12,7 @@ use ringfort_protocol::OwnedArgs;
 
 use super::Ops;
 use crate::{
-    acl::{DEFAULT, Users},
+    acl::{DEFAULT, User, Users},
     commands::{access, resolve},
     config::{AdminAuth, Settings},
     env::Now,
@@ -23,6 +23,10 @@ use crate::{
 pub struct Caller {
     /// Its address.
     pub address: SocketAddr,
+    /// The address that it has connected to.
+    pub local: SocketAddr,
+    /// Whether it uses TLS.
+    pub is_tls: bool,
     /// The users whom its certificate names.
     pub names: Vec<String>,
 }
@@ -66,37 +70,58 @@ impl Ops {
         if needs.from > self.settings().admin_auth {
             return Ok(());
         }
-        let node = self.watched.get().map(|watched| &watched.node);
-        let users = node.map_or(&self.at_start.users, |node| &node.users);
         let user = match headers.get(AUTHORIZATION) {
-            None => users
-                .first_on(&from.names)
-                .or_else(|| Some(users.default_user()).filter(|user| user.is_open()))
-                .ok_or(Duration::ZERO),
+            None => self.user_without_password(from).ok_or(Duration::ZERO),
             Some(value) => {
                 let (name, password) = credentials(value.as_bytes()).unwrap_or_default();
-                let user = users.named(&name).filter(|user| !name.is_empty() && user.lets_in(&password));
-                user.ok_or_else(|| {
-                    let (now, address) = (Now::of(&*self.clock), from.address);
-                    let (line, what) = (format!("addr={address}"), needs.command.as_bytes());
-                    match node {
-                        Some(node) => access::note_login(node, now, &address.into(), line, &name, what),
-                        None => users.failures.note(address.ip(), now.boot),
-                    }
-                })
+                self.user_by_password(from, &name, &password, needs.command)
             }
         };
-        let user = user.map_err(Denied::Login)?;
-        let words: OwnedArgs = needs.command.split(' ').collect();
-        let command = resolve(words.as_args()).map_err(|error| Denied::Command(error.to_string()))?;
-        access::check(&user, command, words.as_args(), 0).map_err(|denied| {
-            Denied::Command(String::from_utf8_lossy(&access::explain(&user, command, denied)).into())
+        authorize(&*user.map_err(Denied::Login)?, needs.command).map_err(Denied::Command)
+    }
+
+    fn users(&self) -> &Users {
+        self.watched.get().map_or(&self.at_start.users, |watched| &watched.node.users)
+    }
+
+    /// The user whom the caller's certificate names, or else `default` if that needs no password.
+    pub(super) fn user_without_password(&self, from: &Caller) -> Option<Arc<User>> {
+        let users = self.users();
+        users.first_on(&from.names).or_else(|| Some(users.default_user()).filter(|user| user.is_open()))
+    }
+
+    /// The user with this name and password. A failure is logged for `what`, and returns the delay of the answer.
+    pub(super) fn user_by_password(
+        &self,
+        from: &Caller,
+        name: &[u8],
+        password: &[u8],
+        what: &str,
+    ) -> Result<Arc<User>, Duration> {
+        let user = self.users().named(name).filter(|user| !name.is_empty() && user.lets_in(password));
+        user.ok_or_else(|| {
+            let (now, address) = (Now::of(&*self.clock), from.address);
+            let line = format!("addr={address}");
+            match self.watched.get() {
+                Some(watched) => {
+                    access::note_login(&watched.node, now, &address.into(), line, name, what.as_bytes())
+                }
+                None => self.users().failures.note(address.ip(), now.boot),
+            }
         })
     }
 }
 
+/// Checks whether a user may run a command, and says why not.
+pub(super) fn authorize(user: &User, command: &str) -> Result<(), String> {
+    let words: OwnedArgs = command.split(' ').collect();
+    let command = resolve(words.as_args()).map_err(|error| error.to_string())?;
+    access::check(user, command, words.as_args(), 0)
+        .map_err(|denied| String::from_utf8_lossy(&access::explain(user, command, denied)).into())
+}
+
 /// The name and the password of HTTP Basic. Without a name, it is the password of `default`.
-fn credentials(value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(super) fn credentials(value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, encoded) = value.split_at_checked("Basic ".len())?;
     if !scheme.eq_ignore_ascii_case(b"Basic ") {
         return None;

@@ -1,12 +1,15 @@
-//! What is seen of a node from outside, without a Redis client: metrics, health, the log.
+//! What is seen of a node from outside, without a Redis client: metrics, health, the log, the console.
 //!
-//! It reads what other modules publish, and changes nothing but the level of the log. [`http`] serves it on the admin
-//! port, to those whom [`login`] lets in. It does so from the first moment on, so that a node that waits to join can say so;
-//! what there is to see arrives once the node has its shards ([`Ops::watch`]).
+//! [`http`] serves it on the admin port, to those whom [`login`] lets in. It does so from the first moment on, so that a node
+//! that waits to join can say so; what there is to see arrives once the node has its shards ([`Ops::watch`]). Only the
+//! [`console`] changes more than the level of the log, and it does that as a client.
 //!
 //! [`metrics`] is the one table of all metrics, [`facts`] what a scrape looks at, [`health`] what makes a node healthy or
-//! ready, [`sentinel`] where clients that know Sentinel find a node, and [`systemd`] what the service manager is told.
+//! ready, [`summary`] and [`doctor`] what is wrong with the cluster, [`sentinel`] where clients that know Sentinel find a node,
+//! and [`systemd`] what the service manager is told.
 
+pub mod console;
+pub mod doctor;
 pub mod exposition;
 pub mod facts;
 pub mod health;
@@ -14,13 +17,14 @@ pub mod http;
 pub mod login;
 pub mod metrics;
 pub mod sentinel;
+pub mod summary;
 pub mod systemd;
 
 use std::sync::{Arc, Mutex, OnceLock};
 
 use ringfort_cluster::council::Council;
 
-use self::login::AtStart;
+use self::{console::Backend, login::AtStart};
 use crate::{control::beats::Beats, env::Clock, node::Node};
 
 /// What is seen of a process.
@@ -29,11 +33,13 @@ pub struct Ops {
     started: u64,
     at_start: AtStart,
     watched: OnceLock<Watched>,
+    backend: OnceLock<Arc<Backend>>,
     /// What the last scrape has seen of each shard.
     seen: Mutex<facts::Seen>,
 }
 
 /// A node that has its shards.
+#[derive(Clone)]
 pub struct Watched {
     /// What its threads share.
     pub node: Arc<Node>,
@@ -46,11 +52,23 @@ pub struct Watched {
 impl Ops {
     /// A process that was started at this instant of the clock ([`Clock::boot`]).
     pub fn new(clock: Arc<dyn Clock>, started: u64, at_start: AtStart) -> Self {
-        Self { clock, started, at_start, watched: OnceLock::new(), seen: Mutex::default() }
+        Self {
+            clock,
+            started,
+            at_start,
+            watched: OnceLock::new(),
+            backend: OnceLock::new(),
+            seen: Mutex::default(),
+        }
     }
 
     /// The node has its shards. Only the first call counts.
     pub fn watch(&self, watched: Watched) {
         self.watched.get_or_init(|| watched);
+    }
+
+    /// Lets the console use the running node. Only the first call counts.
+    pub fn attach(&self, backend: Backend) {
+        self.backend.get_or_init(|| Arc::new(backend));
     }
 }

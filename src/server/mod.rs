@@ -57,7 +57,7 @@ use crate::{
     net::{self, Phase, balance::Balancer, handshakes},
     node::hot_copies::HotCopies,
     node::{Node, memory::Memory, snapshots::Snapshots},
-    ops::{self, Ops, Watched, login::AtStart},
+    ops::{self, Ops, Watched, console::Backend, login::AtStart},
     replication,
     router::{
         Shared,
@@ -275,9 +275,10 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let of_admin = options.settings.tls_admin.then(|| Arc::clone(&identity));
     // Where all clients must speak TLS, those that ask for a master must, too.
     let of_sentinel = (options.port == 0).then(|| Arc::clone(&identity));
+    let admin = Arc::new(ops::http::Server::new(Arc::clone(&ops)));
     for listener in listeners.admin {
         let listener = TcpListener::from_std(listener)?;
-        tasks::control("admin", ops::http::serve(Arc::clone(&ops), listener, of_admin.clone()));
+        tasks::control("admin", ops::http::serve(Arc::clone(&admin), listener, of_admin.clone()));
     }
     for listener in listeners.sentinel {
         let listener = TcpListener::from_std(listener)?;
@@ -307,6 +308,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let served = control::bus::Served {
         node: Arc::clone(&shards),
         beats: Arc::default(),
+        control: Arc::default(),
         bus: Arc::clone(&bus),
         council: Arc::clone(&council),
         has_password: !options.settings.requirepass.is_empty(),
@@ -432,6 +434,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
         from_replication,
         commands,
     });
+    let _ = served.control.set(Arc::clone(&control));
     let admitted = Arc::clone(&control);
     tasks::control("admission", async move { admitted.be_admitted().await });
     let offering = Arc::clone(&control);
@@ -444,6 +447,7 @@ pub(crate) async fn serve(mut options: Options) -> Result<(), StartError> {
     let shipper = Arc::new(replication::Shipper::new(Arc::clone(&node)));
     let mut outlets = Some(outlets);
     let (balancer, handovers) = Balancer::new(options.threads);
+    ops.attach(Backend { control: Arc::clone(&control), balancer: balancer.clone() });
     for (index, listeners) in listeners.tls.into_iter().enumerate() {
         let start = handshakes::Start {
             identity: Arc::clone(&identity),

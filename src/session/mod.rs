@@ -133,7 +133,7 @@ pub struct Session {
 impl Session {
     /// A new connection, which the loop knows by `key`.
     pub fn new(client: Client, key: ConnKey) -> Self {
-        Self {
+        let mut session = Self {
             client,
             key,
             output: Output::default(),
@@ -158,7 +158,9 @@ impl Session {
             told: None,
             allowed_by: 0,
             blocked_reads: 0,
-        }
+        };
+        session.speak();
+        session
     }
 
     /// Takes what the client sent, from the first byte that was not used yet, and runs the commands in it. Returns how

@@ -16,7 +16,7 @@ use ringfort_cluster::{SLOTS, ShardId, load::Cost};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::{hotkeys::Tracker, top::Top};
+use super::{durations::Recorder, hotkeys::Tracker, top::Top};
 use crate::runtime::{lock::lock, striped::Striped};
 
 /// The length of a window, in nanoseconds.
@@ -189,6 +189,8 @@ pub struct Load {
     history: Mutex<History>,
     /// The session of `HOTKEYS`.
     pub tracker: Tracker,
+    /// The durations of the samples.
+    pub durations: Recorder,
 }
 
 impl Load {
@@ -201,6 +203,7 @@ impl Load {
             keys: Striped::default(),
             history: Mutex::new(History { began: [now; 2], windows: VecDeque::new() }),
             tracker: Tracker::default(),
+            durations: Recorder::default(),
         }
     }
 
@@ -209,6 +212,7 @@ impl Load {
         let Sample { db, work, is_primary, counts_for_slots } = sample;
         let share = work.scaled(1, keys.len().min(KEYS_PER_SAMPLE) as u64);
         let share = Work { requests: work.requests, writes: work.writes, ..share };
+        self.durations.record(work.nanos / work.requests.max(1), work.requests);
         let mut session = self.tracker.begin_command(work);
         for key in keys.take(KEYS_PER_SAMPLE) {
             let shard = usize::from(key.slot) * self.shards.len() / usize::from(SLOTS);

@@ -2,6 +2,8 @@
 
 pub mod commandlog;
 pub mod cross_shard;
+pub mod durations;
+pub mod history;
 pub mod hotkeys;
 pub mod latency;
 pub mod load;

@@ -8,7 +8,7 @@ use ringfort_protocol::slot_rule::SlotRule;
 use crate::log::escape;
 
 /// The separators of segments. The earliest of this list that occurs in the first key is used.
-const SEPARATORS: [u8; 6] = *b":/|._-";
+pub const SEPARATORS: [u8; 6] = *b":/|._-";
 
 /// Leading segments that are compared, and so the patterns for one transaction.
 const SEGMENTS_LIMIT: usize = 5;
@@ -73,7 +73,7 @@ fn segments(key: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Whether a segment is a number, a UUID or a digest.
-fn is_id(segment: &[u8]) -> bool {
+pub fn is_id(segment: &[u8]) -> bool {
     let is_number = !segment.is_empty() && segment.iter().all(u8::is_ascii_digit);
     let is_hex = |byte: &u8| byte.is_ascii_hexdigit() || *byte == b'-';
     is_number || (segment.len() >= HEX_ID_BYTES && segment.iter().all(is_hex))

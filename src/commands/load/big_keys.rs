@@ -24,7 +24,8 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+    /// Parses a cursor of a reply.
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let number = parse_i64(text)?;
         let cursor =
             Self { db: u8::try_from(number >> 48).ok()?, slot: (number >> 32) as u16, hash: number as u32 };
@@ -121,7 +122,7 @@ pub(super) fn find(node: &Node, count: usize, from: Cursor, now: u64) -> Option<
     Some(Found { keys: biggest.into_sorted_vec().into_iter().map(|key| key.0).collect(), visited, next })
 }
 
-fn value_bytes(value: Value<'_>) -> usize {
+pub(super) fn value_bytes(value: Value<'_>) -> usize {
     match value {
         Value::Str(bytes) | Value::Packed(_, bytes) => bytes.len(),
         Value::Shared(bytes) => bytes.len(),

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use ringfort_cluster::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{KeyName, Response, address_of};
+use super::{KeyName, Response, address_of, missing};
 use crate::{
     node::Node,
     telemetry::load::{HotKey, Work},
@@ -110,11 +110,10 @@ impl HotKeys {
             requests_per_second: work.requests,
             cpu_micros_per_second: work.nanos / 1_000,
         };
-        let is_missing = |id: &&NodeId| topology.alive(id).is_some() && !loads.contains_key(id);
         Self {
             keys: totals.into_iter().take(count).map(key_row).collect(),
             nodes: loads.iter().map(node_row).collect(),
-            missing: topology.nodes.keys().filter(is_missing).map(|id| address_of(node, *id)).collect(),
+            missing: missing(node, |id| loads.contains_key(id)),
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Questions about the load that go to several nodes: `HOTKEYS`, `RINGFORT HOTKEYS` and `RINGFORT BIGKEYS`.
+//! Questions about the load that go to several nodes: `HOTKEYS`, and `RINGFORT HOTKEYS`, `BIGKEYS` and `PREFIXES`.
 //!
 //! The router sends the [`Question`] of a [`Query`] to the nodes, and the query turns their [`Response`]s into the reply. Key
 //! names are shown only to a user who may read the keys.
 
 mod big_keys;
 mod hot_keys;
+mod prefixes;
 
 use ringfort_cluster::NodeId;
 use ringfort_protocol::{Args, Resp};
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     big_keys::{BigKey, BigKeys, Cursor},
     hot_keys::{HotKeyRow, HotKeys, NodeRow},
+    prefixes::{Prefix, Prefixes},
 };
 use super::{
     Command, CommandError, Reply, hotkeys,
@@ -50,6 +52,8 @@ pub enum Question {
     Hottest(usize),
     /// This many of the biggest keys in the next part of a shard. Only its primary is asked.
     Biggest(usize, Cursor),
+    /// A sample of the node's keys by prefix. The reply lists this many prefixes.
+    Prefixes(usize),
 }
 
 /// What a node answers.
@@ -63,6 +67,8 @@ pub enum Response {
     Hottest(NodeId, hot_keys::NodeLoad),
     /// See [`Question::Biggest`]; `None` if the node does not have the shard.
     Biggest(Option<big_keys::Found>),
+    /// See [`Question::Prefixes`].
+    Prefixes(NodeId, prefixes::Sample),
 }
 
 /// The user who asks, and the number of the command that was sent.
@@ -118,7 +124,7 @@ pub struct Query {
     pub resp: Resp,
 }
 
-/// The query of `RINGFORT HOTKEYS [count]` or `RINGFORT BIGKEYS [count [cursor]]`; `None` for other subcommands.
+/// The query of `RINGFORT HOTKEYS [count]`, `BIGKEYS [count [cursor]]` or `PREFIXES [count]`; `None` for other subcommands.
 pub fn operator_query(
     command: &Command,
     args: Args<'_>,
@@ -137,6 +143,7 @@ pub fn operator_query(
     let question = match args.get(1)? {
         word if is(word, "hotkeys") => count().map(Question::Hottest),
         word if is(word, "bigkeys") => count().and_then(|count| Ok(Question::Biggest(count, cursor()?))),
+        word if is(word, "prefixes") => count().map(Question::Prefixes),
         _ => return None,
     };
     Some(question.map(|question| Query { question, reader: Reader::new(client, command), resp }))
@@ -151,6 +158,7 @@ fn respond(node: &Node, question: Question) -> Response {
         Question::Results => Response::Results(tracker.results(now.boot).map(Box::new)),
         Question::Hottest(count) => Response::Hottest(node.id, hot_keys::of_node(node, count, now.boot)),
         Question::Biggest(count, from) => Response::Biggest(big_keys::find(node, count, from, now.wall)),
+        Question::Prefixes(_) => Response::Prefixes(node.id, prefixes::sample(node, now.wall)),
     }
 }
 
@@ -185,6 +193,7 @@ impl Query {
                 None => out.null(),
             },
             Question::Hottest(count) => write_json(&HotKeys::new(node, responses, count, &may_read), out),
+            Question::Prefixes(count) => write_json(&Prefixes::new(node, responses, count, &may_read), out),
             Question::Biggest(..) => match responses.pop() {
                 Some(Response::Biggest(Some(found))) => {
                     write_json(&BigKeys::new(node, found, &may_read), out)
@@ -217,4 +226,11 @@ fn address_of(node: &Node, id: NodeId) -> String {
     let topology = node.topology.load();
     let address = topology.nodes.get(&id).map(|known| &known.info.address);
     address.map_or_else(|| id.to_string(), |address| format!("{}:{}", address.host, address.client_port))
+}
+
+/// The addresses of the living nodes that have not answered.
+fn missing(node: &Node, has_answered: impl Fn(&NodeId) -> bool) -> Vec<String> {
+    let topology = node.topology.load();
+    let is_missing = |id: &&NodeId| topology.alive(id).is_some() && !has_answered(id);
+    topology.nodes.keys().filter(is_missing).map(|id| address_of(node, *id)).collect()
 }

@@ -1,22 +1,16 @@
 //! `ringfort doctor`: says what is wrong with a cluster and its machines, and what to do about it.
 
-mod capacity;
-mod checks;
-mod degradation;
-mod durability;
-mod load;
-mod memory;
-mod slot_rule;
-
 use std::process::ExitCode;
 
-use self::checks::{Cluster, Finding, Patient, find};
 use super::{
     client::{Client, Login},
     cluster::status,
     tls::TlsArgs,
 };
-use crate::log::escape;
+use crate::{
+    log::escape,
+    ops::doctor::{Cluster, Finding, Patient, diagnose},
+};
 
 /// There is nothing to do.
 const WELL: u8 = 0;
@@ -55,19 +49,14 @@ pub(super) fn run(args: &Args) -> ExitCode {
             return ExitCode::from(FAILED);
         }
     };
-    let findings = find(&cluster);
-    let advice = slot_rule::missing_patterns(&cluster);
+    let diagnosis = diagnose(&cluster);
     if args.json {
-        let nodes = cluster.nodes.len();
-        println!(
-            "{}",
-            serde_json::json!({ "nodes": nodes, "findings": findings, "advice": advice.as_slice() })
-        );
+        println!("{}", serde_json::json!(diagnosis));
     } else {
-        print!("{}", text(&cluster, &findings));
-        advice.iter().for_each(|advice| print!("{}", paragraph("Advice:", advice)));
+        print!("{}", text(&cluster, &diagnosis.findings));
+        diagnosis.advice.iter().for_each(|advice| print!("{}", paragraph("Advice:", advice)));
     }
-    ExitCode::from(if findings.is_empty() { WELL } else { FINDINGS })
+    ExitCode::from(if diagnosis.findings.is_empty() { WELL } else { FINDINGS })
 }
 
 /// Asks a node how the cluster is, and each living node how itself is.

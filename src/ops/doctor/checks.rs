@@ -36,31 +36,31 @@ const RESTART: &str =
 const START_OTHERS: &str = "ringfort server … # on the machines of the others, as they were started before";
 
 /// What was learned of a cluster.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     /// How one node sees it.
-    pub(super) status: Status,
+    pub(crate) status: Status,
     /// The nodes that are alive.
-    pub(super) nodes: Vec<Patient>,
+    pub(crate) nodes: Vec<Patient>,
     /// How to call `redis-cli` so that the nodes understand it.
-    pub(super) redis_cli: String,
+    pub(crate) redis_cli: String,
 }
 
 /// A living node.
-pub(super) struct Patient {
-    pub(super) node: NodeStatus,
+pub(crate) struct Patient {
+    pub(crate) node: NodeStatus,
     /// What it reports, or why it does not.
-    pub(super) report: Result<Report, String>,
+    pub(crate) report: Result<Report, String>,
 }
 
 /// Something that should be mended.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
+pub(crate) struct Finding {
     /// What is wrong: a sentence without a full stop.
-    pub(super) what: String,
+    pub(crate) what: String,
     /// Why it matters: another one.
-    pub(super) why: &'static str,
+    pub(crate) why: &'static str,
     /// The commands that mend it.
-    pub(super) mend: Vec<String>,
+    pub(crate) mend: Vec<String>,
 }
 
 impl Patient {
@@ -389,7 +389,7 @@ pub(super) mod tests {
     use crate::{control::usage::Usage, env::machine::Machine};
 
     /// Three nodes on three machines, and nothing to find.
-    pub(in crate::cli::doctor) fn well() -> Cluster {
+    pub(in crate::ops::doctor) fn well() -> Cluster {
         let nodes: Vec<NodeStatus> = ["a", "b", "c"]
             .map(|name| NodeStatus {
                 id: name.repeat(40),
@@ -459,13 +459,13 @@ pub(super) mod tests {
     }
 
     /// The only finding after a change of the report of node b.
-    pub(in crate::cli::doctor) fn with(change: impl Fn(&mut Report)) -> String {
+    pub(in crate::ops::doctor) fn with(change: impl Fn(&mut Report)) -> String {
         let mut cluster = well();
         change(cluster.nodes[1].report.as_mut().expect("it has one"));
         only(&cluster)
     }
 
-    pub(in crate::cli::doctor) fn only(cluster: &Cluster) -> String {
+    pub(in crate::ops::doctor) fn only(cluster: &Cluster) -> String {
         let found = find(cluster);
         let [Finding { what, .. }] = &found[..] else { panic!("{found:#?}") };
         what.clone()

@@ -1,0 +1,166 @@
+// What each action on the cluster will do, and how far it is.
+
+import { show } from "../bytes.js";
+import { count, plural, sentence, size, sum } from "../format.js";
+
+/** @import { Cluster, Node, NodeFigures, Paths, Setting } from "../types.js" */
+/** @import { Action, Progress } from "./dialog.js" */
+
+/** @type {(cluster: Cluster, id: string) => Node | undefined} */
+const find = (cluster, id) => cluster.nodes.find((node) => node.id === id);
+
+/**
+ * The nodes that could take over from this one.
+ * @type {(cluster: Cluster, node: Node) => Node[]}
+ */
+export const heirsOf = (cluster, { id }) =>
+  cluster.nodes.filter((node) => node.id !== id && node.state === "alive" && node.weight > 0);
+
+/**
+ * Shards, replicas, the vote and the leadership that a node still has.
+ * @type {(cluster: Cluster, node: Node) => number}
+ */
+export const heldBy = (cluster, node) =>
+  node.primary_of + node.replica_of + Number(node.votes) + Number(cluster.leader === node.id);
+
+/** @type {(cluster: Cluster, done: string) => Progress} */
+const moving = ({ moves_left: left }, done) => ({ left, text: left ? `${plural(left, "step")} left.` : done });
+
+/** @type {(cluster: Cluster, node: Node, figures: NodeFigures[]) => Action} */
+export function drain(cluster, node, figures) {
+  const heirs = heirsOf(cluster, node);
+  const used = figures.find(({ id }) => id === node.id)?.used_bytes;
+  const others = figures.filter(({ id }) => heirs.some((heir) => heir.id === id));
+  const free = sum(others, (other) =>
+    other.limit_bytes ? Math.max(0, other.limit_bytes - other.used_bytes) : Infinity,
+  );
+  const warnings = [
+    heirs.length <= cluster.replicas &&
+      `With ${plural(heirs.length, "node")} left, shards cannot have ${plural(cluster.replicas, "replica")}.`,
+    heirs.length < 3 && "Fewer than three nodes remain, so one failure can stop the cluster.",
+    used &&
+      others.length &&
+      used > free &&
+      `The other nodes have only ${size(free)} free. They evict keys, or the drain waits for memory.`,
+  ];
+  return {
+    title: `Drain ${show(node.address)}?`,
+    verb: "Drain",
+    command: ["RINGFORT", "DRAIN", node.id],
+    effects: [
+      `${plural(node.primary_of, "shard")} and ${plural(node.replica_of, "replica")}${used ? `, about ${size(used)},` : ""} move to ${plural(heirs.length, "other node")}.`,
+      ...(node.votes ? ["The node gives up its vote in the Raft group."] : []),
+      "Clients are served meanwhile, also by this node. You can undo the drain.",
+    ],
+    warning: warnings.filter(Boolean).join(" "),
+    progress: (now) => {
+      const current = find(now, node.id);
+      const left = current ? heldBy(now, current) : 0;
+      if (current?.state === "dead") return { left: 0, hasFailed: true, text: "The node has gone down." };
+      return { left, text: left ? `${plural(left, "step")} left.` : "The node is drained, and can be removed." };
+    },
+  };
+}
+
+/** @type {(node: Node) => Action} */
+export function undrain(node) {
+  return {
+    title: `Undo the drain of ${show(node.address)}?`,
+    verb: "Undo drain",
+    command: ["RINGFORT", "UNDRAIN", node.id],
+    effects: ["The node gets its share of the shards and replicas again, and may vote again."],
+    progress: (now) =>
+      find(now, node.id)?.state === "draining"
+        ? { left: 1, text: "Starting." }
+        : moving(now, "The node is back in service."),
+  };
+}
+
+/** @type {(cluster: Cluster, node: Node) => Action} */
+export function remove(cluster, node) {
+  return {
+    title: `Remove ${show(node.address)}?`,
+    verb: "Remove",
+    isDangerous: true,
+    command: ["RINGFORT", "REMOVE", node.id],
+    effects: [
+      node.state === "dead"
+        ? "The cluster forgets this node, and no longer waits for it."
+        : "The cluster forgets this node, and its process stops.",
+      "To join again, it needs an empty data directory.",
+    ],
+    warning: node.id === cluster.asked ? "This node serves the console. Continue on another node afterwards." : "",
+    progress: (now) =>
+      find(now, node.id) && node.id !== now.asked
+        ? { left: 1, text: "Removing." }
+        : { left: 0, text: "The node is removed." },
+  };
+}
+
+/** @type {(plan: Paths["plan"]) => Action} */
+export function rebalance({ reasons, moves }) {
+  const copies = moves.filter((move) => move.copies).length;
+  return {
+    title: "Rebalance the shards?",
+    verb: "Rebalance",
+    command: ["RINGFORT", "REBALANCE"],
+    effects: [
+      moves.length
+        ? `${plural(moves.length, "shard")} would move. ${count(copies)} of them need a full sync.`
+        : "No shard would move.",
+      ...reasons.map((reason) => `${sentence(show(reason, 600))}.`),
+      ...(moves.some((move) => move.reason !== "count")
+        ? ["The leader moves shards for their load by itself, once the imbalance lasts."]
+        : []),
+    ],
+    progress: (now) => moving(now, "No shard is waiting to move."),
+  };
+}
+
+/** @type {(figures: NodeFigures[]) => Action} */
+export function save(figures) {
+  return {
+    title: "Save a snapshot?",
+    verb: "Save",
+    command: ["BGSAVE"],
+    effects: [
+      `Each node writes the shards that it serves to its data directory${
+        figures.length
+          ? `: ${plural(
+              sum(figures, (node) => node.keys),
+              "key",
+            )} in all`
+          : ""
+      }.`,
+      "Clients are served meanwhile. The new snapshot replaces the last one.",
+    ],
+    progress: (_now, events) => {
+      const end = events.find(({ kind }) => kind === "snapshot" || kind === "snapshot-failed");
+      return end
+        ? { left: 0, hasFailed: end.kind !== "snapshot", text: `${sentence(end.text)}.` }
+        : { left: 1, text: "Saving." };
+    },
+  };
+}
+
+/** @type {(cluster: Cluster, setting: Setting, value: string) => Action} */
+export function change(cluster, { name, scope, value: old }, value) {
+  const own = show(find(cluster, cluster.asked)?.address ?? "this node");
+  const shown = (/** @type {string} */ text) => (text ? show(text) : "nothing");
+  return {
+    title: `Change ${name}?`,
+    verb: "Change",
+    command: ["CONFIG", "SET", name, value],
+    effects: [
+      `It changes from ${shown(old)} to ${shown(value)}, at once.`,
+      name === "maxmemory"
+        ? `The change applies to ${own}, and to every node that has no limit of its own.`
+        : scope === "cluster"
+          ? "The change applies to all nodes, and outlasts restarts."
+          : `The change applies only to ${own}.`,
+    ],
+    warning: name.startsWith("console") ? "This can lock you out of the console. A Redis client can undo it." : "",
+    progress: (now) =>
+      name === "replicas" ? moving(now, "The setting is changed.") : { left: 0, text: "The setting is changed." },
+  };
+}

@@ -1,0 +1,93 @@
+// The table of nodes, by zone.
+
+import { useState } from "../../vendor/hooks.js";
+import { show } from "../bytes.js";
+import { colorOf, sorted } from "../colors.js";
+import { compact, count, plural, size } from "../format.js";
+import { html } from "../html.js";
+import { linkWith } from "../route.js";
+import { Bar, Card, Empty, Failure, MissingNodes, NodeName } from "../widgets.js";
+
+/** @import { Cluster, Figures, Loaded, Node, NodeFigures } from "../types.js" */
+
+/** A larger cluster gets a filter, and its nodes in trouble are listed first. */
+const SMALL_CLUSTER = 9;
+
+const STATES = { alive: "", dead: "down", draining: "draining", leaving: "stopping" };
+
+/** @param {{ node: Node }} props */
+export function StateBadge({ node }) {
+  if (node.state === "alive") return null;
+  const isDrained = node.state === "draining" && node.primary_of + node.replica_of === 0;
+  return html`<span class="badge ${node.state === "dead" ? "critical" : "warning"}">${isDrained ? "drained" : STATES[node.state]}</span>`;
+}
+
+/** @param {{ cluster: Cluster, node: Node, figures?: NodeFigures, isSelected: boolean, onHover: (id: string | null) => void }} props */
+function Row({ cluster, node, figures, isSelected, onHover }) {
+  const role = cluster.leader === node.id ? "leader" : node.votes ? "voter" : "learner";
+  return html`<tr class=${isSelected ? "selected" : ""} onMouseEnter=${() => onHover(node.id)} onMouseLeave=${() => onHover(null)}>
+    <th scope="row">
+      <a href=${linkWith({ node: isSelected ? undefined : node.id })} title="Node ${node.id}"><${NodeName} node=${node} /></a>
+      ${" "}<${StateBadge} node=${node} />
+    </th>
+    <td><span class="badge ${role === "leader" ? "accent" : ""}">${role}</span></td>
+    <td class="number" data-label="Shards">${count(node.primary_of)}<small> + ${count(node.replica_of)}</small></td>
+    <td class="memory" data-label="Memory">
+      ${
+        figures
+          ? html`<${Bar} ratio=${figures.limit_bytes && figures.used_bytes / figures.limit_bytes} color=${colorOf(node.id)}>
+              ${size(figures.used_bytes)}${figures.limit_bytes > 0 && html`<small> of ${size(figures.limit_bytes)}</small>`}
+            <//>`
+          : "–"
+      }
+    </td>
+    <td class="number" data-label="Requests/s">
+      ${figures ? html`${compact(Math.round(figures.requests_per_second))}<small> + ${compact(Math.round(figures.peer_requests_per_second))}</small>` : "–"}
+    </td>
+    <td class="number" data-label="Lag">${figures ? size(figures.lag_bytes) : "–"}</td>
+  </tr>`;
+}
+
+/** @param {{ cluster: Cluster, figures: Loaded<Figures>, selected: string | null, onHover: (id: string | null) => void }} props */
+export function Nodes({ cluster, figures, selected, onHover }) {
+  const [filter, setFilter] = useState("");
+  const isLarge = cluster.nodes.length > SMALL_CLUSTER;
+  const hasZones = cluster.nodes.some((node) => node.zone);
+  const byId = new Map(figures.data?.nodes.map((node) => [node.id, node]));
+  /** @type {Map<string, Node[]>} */
+  const groups = new Map([["Not in service", []]]);
+  for (const node of sorted(cluster.nodes)) {
+    if (isLarge && !`${node.address} ${node.zone} ${node.id}`.includes(filter)) continue;
+    const zone = node.zone ? `Zone ${show(node.zone)}` : hasZones ? "No zone" : isLarge ? "In service" : "";
+    const title = isLarge && node.state !== "alive" ? "Not in service" : zone;
+    groups.set(title, [...(groups.get(title) ?? []), node]);
+  }
+  const shown = [...groups].filter(([, nodes]) => nodes.length);
+  const search = html`<input type="search" aria-label="Filter the nodes" placeholder="Address, zone or id"
+    onInput=${(/** @type {{ currentTarget: HTMLInputElement }} */ event) => setFilter(event.currentTarget.value)} />`;
+  return html`<${Card} title="Nodes" class="nodes" tools=${isLarge && search}>
+    ${!!figures.error?.status && html`<${Failure} error=${figures.error} />`}
+    <${MissingNodes} nodes=${figures.data?.missing ?? []} />
+    <div class="scroll">
+      <table>
+        <thead>
+          <tr>
+            <th scope="col">Address</th>
+            <th scope="col">Raft role</th>
+            <th scope="col" class="number">Shards<small> + replicas</small></th>
+            <th scope="col" class="memory">Memory</th>
+            <th scope="col" class="number">Requests/s<small> + from peers</small></th>
+            <th scope="col" class="number" title="How far its replicas are behind their primaries">Lag</th>
+          </tr>
+        </thead>
+        ${shown.map(
+          ([title, nodes]) => html`<tbody key=${title}>
+            ${title && html`<tr class="zone"><th colspan="6" scope="rowgroup">${title}${nodes.length > 1 && html`<small> · ${plural(nodes.length, "node")}</small>`}</th></tr>`}
+            ${nodes.map((node) => html`<${Row} key=${node.id} ...${{ cluster, node, onHover }} figures=${node.state === "dead" ? undefined : byId.get(node.id)} isSelected=${node.id === selected} />`)}
+          </tbody>`,
+        )}
+      </table>
+      ${!shown.length && html`<${Empty}>No node matches.<//>`}
+    </div>
+  <//>`;
+}

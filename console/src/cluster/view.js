@@ -1,0 +1,68 @@
+// The overview: health, totals, the ring, the nodes, findings and events.
+
+import { useState } from "../../vendor/hooks.js";
+import { show } from "../bytes.js";
+import { compact, count, duration, percent, size, sum } from "../format.js";
+import { useFigures } from "../hooks.js";
+import { html } from "../html.js";
+import { link, linkWith } from "../route.js";
+import { Card, Segments } from "../widgets.js";
+import { Nodes } from "./nodes.js";
+import { Doctor, Events } from "./notices.js";
+import { Ring } from "./ring.js";
+
+/** @import { NodeFigures, ViewProps } from "../types.js" */
+
+const MARKS = { ok: "M6 12.5l4 4 8-9", warning: "M12 6v7.5M12 17.5v.1", critical: "M7.5 7.5l9 9M16.5 7.5l-9 9" };
+
+/** @param {{ nodes: NodeFigures[] }} props */
+function Totals({ nodes }) {
+  const hits = sum(nodes, (node) => node.hits_per_second);
+  const reads = hits + sum(nodes, (node) => node.misses_per_second);
+  const limit = sum(nodes, (node) => node.limit_bytes);
+  const totals = [
+    ["Requests per second", count(sum(nodes, (node) => node.requests_per_second))],
+    ["Hit ratio", reads > 0 ? percent(hits / reads) : "–"],
+    ["Memory", size(sum(nodes, (node) => node.used_bytes)), limit > 0 && ` of ${size(limit)}`],
+    ["Keys", compact(sum(nodes, (node) => node.keys))],
+    ["Clients", count(sum(nodes, (node) => node.clients))],
+  ];
+  return html`<div class="totals">
+    ${totals.map(
+      ([title, value, rest]) => html`<a class="card" href=${link(title === "Keys" ? "keys" : "charts")}>
+        <span class="note">${title}</span>
+        <strong>${nodes.length ? value : "–"}<small>${rest}</small></strong>
+      </a>`,
+    )}
+  </div>`;
+}
+
+/** @param {ViewProps} props */
+export function ClusterView({ cluster, events, params }) {
+  const figures = useFigures(cluster);
+  const [hovered, setHovered] = useState(/** @type {string | null} */ (null));
+  const selected = params.get("node");
+  const byNode = params.get("order") === "node";
+  const { level, text } = cluster.health;
+  const orders = [
+    ["By slot", linkWith({ order: undefined }), !byNode],
+    ["By node", linkWith({ order: "node" }), byNode],
+  ];
+  return html`
+    <p class="health ${level}" role="status">
+      <svg viewBox="0 0 24 24" aria-hidden="true"><path d=${MARKS[level]} /></svg>
+      <span>
+        ${show(text, 600)}
+        ${cluster.without_majority_ms !== null && html` <small>That state is ${duration(cluster.without_majority_ms)} old.</small>`}
+      </span>
+    </p>
+    <${Totals} nodes=${figures.data?.nodes ?? []} />
+    <div class="overview">
+      <${Card} title="Ring" class="ring-card" tools=${html`<${Segments} label="Order of the shards" options=${orders} />`}>
+        <${Ring} cluster=${cluster} byNode=${byNode} focus=${hovered ?? selected} />
+      <//>
+      <${Nodes} cluster=${cluster} figures=${figures} selected=${selected} onHover=${setHovered} />
+      <${Doctor} cluster=${cluster} />
+      <${Events} events=${events} />
+    </div>`;
+}

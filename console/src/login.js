@@ -1,0 +1,47 @@
+// The login dialog, and the user in the header.
+
+import { useEffect, useState } from "../vendor/hooks.js";
+import { ApiError, get, logIn, logOut } from "./api.js";
+import { show } from "./bytes.js";
+import { useLoad } from "./hooks.js";
+import { html } from "./html.js";
+import { LOGIN_EVENT, Modal, submitted } from "./widgets.js";
+
+/** @param {{ onDone: () => void, onClose: () => void }} props */
+function LoginDialog({ onDone, onClose }) {
+  const [error, setError] = useState("");
+  const submit = submitted(({ user, password }) =>
+    logIn(user, password).then(onDone, (failure) => setError(ApiError.from(failure).message)),
+  );
+  return html`<${Modal} title="Log in" onClose=${onClose}>
+    <form class="stack" onSubmit=${submit}>
+      <p class="note">Use an ACL user of the cluster. The console has the rights of that user.</p>
+      <label>User <input name="user" placeholder="default" autocomplete="username" autocapitalize="off" /></label>
+      <label>Password <input name="password" type="password" autocomplete="current-password" /></label>
+      ${error && html`<p class="message critical" role="alert">${error}</p>`}
+      <footer>
+        <button type="button" onClick=${onClose}>Cancel</button>
+        <button type="submit" class="primary">Log in</button>
+      </footer>
+    </form>
+  <//>`;
+}
+
+/** @param {{ onChange: () => void }} props */
+export function Account({ onChange }) {
+  const [isOpen, setOpen] = useState(false);
+  const session = useLoad((signal) => get("session", signal), { every: 30_000, refresh: isOpen }).data;
+  useEffect(() => {
+    const open = () => setOpen(true);
+    addEventListener(LOGIN_EVENT, open);
+    return () => removeEventListener(LOGIN_EVENT, open);
+  }, []);
+  return html`
+    ${session?.user && html`<span class="note user" title="The ACL user of this console">${show(session.user, 40)}</span>`}
+    ${
+      session?.has_session
+        ? html`<button type="button" onClick=${() => logOut().then(onChange, onChange)}>Log out</button>`
+        : html`<button type="button" onClick=${() => setOpen(true)}>${session?.user ? "Switch user" : "Log in"}</button>`
+    }
+    ${isOpen && html`<${LoginDialog} onDone=${onChange} onClose=${() => setOpen(false)} />`}`;
+}

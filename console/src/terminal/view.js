@@ -1,0 +1,177 @@
+// The command line. Each line runs on a new connection, so the page keeps the database and an open MULTI itself.
+
+import { useEffect, useRef, useState } from "../../vendor/hooks.js";
+import { ActionDialog } from "../actions/dialog.js";
+import { ApiError, run, statusOf } from "../api.js";
+import { useLoad } from "../hooks.js";
+import { html } from "../html.js";
+import { Failure } from "../widgets.js";
+import { docOf, loadDocs, suggest } from "./completion.js";
+import { formatReply } from "./replies.js";
+
+/** @typedef {{ prompt: string, line: string, output?: string }} Entry `output` is missing while the command runs. */
+
+const HISTORY = "ringfort-history";
+const HISTORY_LIMIT = 200;
+const ENTRIES_LIMIT = 100;
+
+/** Lines that may contain a password are not stored. */
+const SECRET = /^["']?(auth|hello|acl|migrate|config["']?\s+["']?set)\b/i;
+
+/** These ask for confirmation. */
+const DANGEROUS = /^(flushall|flushdb|shutdown)\b/i;
+
+const EXAMPLES = ["SET greeting hello EX 60", "GET greeting", "INFO memory", "RINGFORT NOTE deployed"];
+
+/** @returns {string[]} */
+const storedHistory = () => JSON.parse(sessionStorage.getItem(HISTORY) ?? "[]");
+
+/** The state that a connection would have. */
+class Shell {
+  #db = 0;
+  /** @type {string[] | null} The lines since MULTI. */
+  #queued = null;
+
+  get prompt() {
+    return `db ${this.#db}${this.#queued ? " (TX)" : ""}>`;
+  }
+
+  /** @param {string} line */
+  async execute(line) {
+    const name = line.split(/\s/)[0].toUpperCase();
+    if (name === "MULTI" && !this.#queued) {
+      this.#queued = [line];
+      return "OK";
+    }
+    if (this.#queued && name !== "EXEC" && name !== "DISCARD") {
+      this.#queued.push(line);
+      return "QUEUED";
+    }
+    const lines = [...(this.#queued ?? []), line];
+    this.#queued = null;
+    if (lines.length > 1) {
+      // If MULTI were refused, the other commands would run one by one.
+      const [multi] = (await run(["MULTI"], this.#db)).replies;
+      if (statusOf(multi) !== "OK") return formatReply(multi);
+    }
+    const { replies, truncated } = await run(lines, this.#db);
+    if (name === "SELECT" && statusOf(replies[0]) === "OK") this.#db = Number(line.replace(/\D/g, ""));
+    const shown = replies.filter((reply, index) => index === replies.length - 1 || !statusOf(reply)).map(formatReply);
+    return [...shown, ...(truncated ? ["(The reply is too large. The rest is left out.)"] : [])].join("\n");
+  }
+}
+
+export function TerminalView() {
+  const docs = useLoad(loadDocs);
+  const [shell] = useState(() => new Shell());
+  const [entries, setEntries] = useState(/** @type {Entry[]} */ ([]));
+  const [history, setHistory] = useState(storedHistory);
+  // `recalled` counts back through the history; `chosen` is the selected suggestion, or null while none are offered.
+  const [{ line, recalled, chosen }, setInput] = useState({
+    line: "",
+    recalled: 0,
+    chosen: /** @type {number | null} */ (null),
+  });
+  const [unconfirmed, setUnconfirmed] = useState("");
+  const input = useRef(/** @type {HTMLInputElement | null} */ (null));
+  const log = useRef(/** @type {HTMLElement | null} */ (null));
+  const queue = useRef(Promise.resolve());
+  useEffect(() => input.current?.focus(), []);
+  useEffect(() => log.current?.scrollTo(0, log.current.scrollHeight), [entries]);
+
+  const suggestions = chosen === null ? [] : suggest(docs.data ?? [], line);
+  const doc = docOf(docs.data ?? [], line);
+  /** @param {string} text */
+  const type = (text) => {
+    setInput({ line: text, recalled: 0, chosen: 0 });
+    input.current?.focus();
+  };
+
+  /** @param {string} command */
+  const execute = (command) => {
+    queue.current = queue.current.then(async () => {
+      const entry = { prompt: shell.prompt, line: command };
+      setEntries((before) => [...before, entry].slice(-ENTRIES_LIMIT));
+      const output = await shell.execute(command).catch((error) => `(error) ${ApiError.from(error).message}`);
+      setEntries((before) => before.map((other) => (other === entry ? { ...entry, output } : other)));
+    });
+  };
+
+  /** @param {Event} event */
+  const submit = (event) => {
+    event.preventDefault();
+    const command = (input.current?.value ?? "").trim();
+    setInput({ line: "", recalled: 0, chosen: null });
+    if (!command) return;
+    const lines = [...history.filter((other) => other !== command), command].slice(-HISTORY_LIMIT);
+    setHistory(lines);
+    sessionStorage.setItem(
+      HISTORY,
+      JSON.stringify(lines.filter((other) => !SECRET.test(other) && other.length < 10_000)),
+    );
+    if (command.toUpperCase() === "CLEAR") setEntries([]);
+    else if (DANGEROUS.test(command)) setUnconfirmed(command);
+    else execute(command);
+  };
+
+  /** @param {KeyboardEvent} event */
+  const onKeyDown = (event) => {
+    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
+    if (step && suggestions.length) {
+      setInput({ line, recalled, chosen: ((chosen ?? 0) + step + suggestions.length) % suggestions.length });
+    } else if (step) {
+      const back = Math.min(history.length, Math.max(0, recalled - step));
+      if (back !== recalled) setInput({ line: history[history.length - back] ?? "", recalled: back, chosen: null });
+    } else if (event.key === "Tab" && !event.shiftKey && suggestions.length) {
+      type(`${suggestions[chosen ?? 0].name} `);
+    } else if (event.key === "Escape") {
+      setInput({ line, recalled, chosen: null });
+    } else {
+      return;
+    }
+    event.preventDefault();
+  };
+
+  if (docs.error?.status === 401) return html`<div class="card"><${Failure} error=${docs.error} /></div>`;
+  const confirmation = {
+    title: "Run this command?",
+    verb: "Run",
+    isDangerous: true,
+    command: unconfirmed,
+    effects: [docOf(docs.data ?? [], unconfirmed)?.summary ?? "It cannot be undone"],
+  };
+  return html`<section class="card terminal" aria-label="Command line">
+    <div class="log" ref=${log} role="log" tabindex="0" aria-label="Commands and replies">
+      <div class="welcome">
+        <p>Commands run on the whole cluster, with the rights of your user. Tab completes a name, ↑ and ↓ recall earlier lines.</p>
+        <div class="buttons">${EXAMPLES.map((example) => html`<button type="button" class="code" onClick=${() => type(example)}>${example}</button>`)}</div>
+      </div>
+      ${entries.map(
+        ({ prompt, line: command, output }) => html`<div class="entry">
+          <div><span class="prompt">${prompt}</span> ${command}</div>
+          <pre class=${output?.startsWith("(error)") ? "error" : ""}>${output ?? "…"}</pre>
+        </div>`,
+      )}
+    </div>
+    <form onSubmit=${submit}>
+      <ul id="suggestions" role="listbox" aria-label="Commands" hidden=${!suggestions.length}>
+        ${suggestions.map(
+          (
+            { name, summary },
+            index,
+          ) => html`<li id="suggestion-${index}" role="option" aria-selected=${index === chosen} onClick=${() => type(`${name} `)}>
+            <b class="code">${name}</b><span class="note">${summary}</span>
+          </li>`,
+        )}
+      </ul>
+      <span class="prompt">${shell.prompt}</span>
+      <input ref=${input} value=${line} role="combobox" aria-label="Command" aria-controls="suggestions" aria-autocomplete="list"
+        aria-expanded=${suggestions.length > 0} aria-activedescendant=${suggestions.length ? `suggestion-${chosen}` : undefined}
+        autocomplete="off" autocapitalize="off" spellcheck=${false} onKeyDown=${onKeyDown}
+        onInput=${(/** @type {{ currentTarget: HTMLInputElement }} */ event) => type(event.currentTarget.value)} />
+      <button type="submit" class="primary">Run</button>
+    </form>
+    <p class="note help">${doc && html`<b class="code">${doc.name}</b> ${doc.summary}. ${doc.complexity}`}</p>
+    ${unconfirmed && html`<${ActionDialog} action=${confirmation} perform=${async () => execute(unconfirmed)} onDone=${() => setUnconfirmed("")} onClose=${() => setUnconfirmed("")} />`}
+  </section>`;
+}

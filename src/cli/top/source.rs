@@ -1,0 +1,75 @@
+//! Fetches what `ringfort top` shows, and moves on to another node when the one that it asks fails.
+
+use std::collections::VecDeque;
+
+use crate::{
+    cli::{
+        client::{Client, Login},
+        cluster::status,
+        load::ask,
+    },
+    commands::load::{HotKeys, Prefixes},
+    control::{events::Told, inspect::figures::Figures, status::Status},
+    import::Address,
+};
+
+/// The rows of each list of keys.
+const ROWS: &str = "20";
+
+/// The prefixes are sampled once in this many looks.
+const PREFIX_LOOKS: u32 = 10;
+
+/// The cluster at one moment. A part is an error if the user may not see it, or the node does not support it.
+pub(super) struct Snapshot {
+    pub(super) status: Status,
+    pub(super) figures: Result<Figures, String>,
+    pub(super) events: Result<Told, String>,
+    pub(super) hot_keys: Result<HotKeys, String>,
+    /// `None` if they were not sampled this time.
+    pub(super) prefixes: Option<Result<Prefixes, String>>,
+}
+
+pub(super) struct Source {
+    client: Option<Client>,
+    /// The node that the user has named, with the login.
+    first: Address,
+    /// The addresses to try next, in order.
+    others: VecDeque<String>,
+    looks: u32,
+}
+
+impl Source {
+    pub(super) fn connect(node: &str, login: Login<'_>) -> Result<Self, String> {
+        let first = Client::address(node, login)?;
+        Ok(Self { client: Some(Client::open(&first)?), first, others: VecDeque::new(), looks: 0 })
+    }
+
+    pub(super) fn look(&mut self) -> Result<Snapshot, String> {
+        let mut client = self.client.take().map_or_else(|| self.reconnect(), Ok)?;
+        let status = status(&mut client)?;
+        let mut nodes = Vec::from_iter(&status.nodes);
+        nodes.sort_by_key(|node| (node.id == status.asked, node.state == "dead"));
+        self.others = nodes.iter().map(|node| node.address_for(self.first.tls.is_some())).collect();
+        let samples = self.looks.is_multiple_of(PREFIX_LOOKS);
+        self.looks = self.looks.wrapping_add(1);
+        let snapshot = Snapshot {
+            status,
+            figures: ask(&mut client, &["RINGFORT", "FIGURES"]),
+            events: ask(&mut client, &["RINGFORT", "EVENTS"]),
+            hot_keys: ask(&mut client, &["RINGFORT", "HOTKEYS", ROWS]),
+            prefixes: samples.then(|| ask(&mut client, &["RINGFORT", "PREFIXES", ROWS])),
+        };
+        self.client = Some(client);
+        Ok(snapshot)
+    }
+
+    /// Tries the next of the other nodes, and then the first one: announced addresses may not be reachable from here.
+    fn reconnect(&mut self) -> Result<Client, String> {
+        let next = self.others.front().and_then(|address| address.parse::<Address>().ok());
+        self.others.rotate_left(self.others.len().min(1));
+        let other = next.and_then(|Address { host, port, .. }| {
+            Client::open(&Address { host, port, ..self.first.clone() }).ok()
+        });
+        other.map_or_else(|| Client::open(&self.first), Ok)
+    }
+}

@@ -1,0 +1,150 @@
+//! Asks all nodes about themselves, for the console and for `ringfort top`.
+//!
+//! Requests travel between control threads, so they are answered even if the event loops are busy, clients are paused, or
+//! the quorum is lost. They have a connection pool of their own, and never take a connection from Raft. Topics and answers
+//! are JSON, so later releases can add to both.
+
+pub mod clients;
+pub mod figures;
+pub mod series;
+pub mod slow_commands;
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use ringfort_cluster::{NodeId, NodeInfo, NodeState};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{
+    Control, report,
+    transport::{Ask, Told},
+};
+use crate::runtime::{lock::lock, tasks};
+
+/// How long a node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Longer names of clients, users and libraries are cut off.
+const LABEL_LIMIT: usize = 200;
+
+/// What a node is asked about.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Topic {
+    /// Its current [figures].
+    Figures,
+    /// The points of its [history](crate::telemetry::history) after this time.
+    History(u64),
+    /// Its [report].
+    Report,
+    /// Its newest [slow commands](slow_commands).
+    SlowCommands,
+    /// Its [clients].
+    Clients,
+}
+
+/// A living node that has not answered.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Missing {
+    /// Its id.
+    pub id: String,
+    /// Its host and client port.
+    pub address: String,
+    /// The reason.
+    pub error: String,
+}
+
+/// The node that an answer comes from.
+#[derive(Debug)]
+pub struct Source {
+    /// Its id.
+    pub id: String,
+    /// Its host and client port.
+    pub address: String,
+}
+
+/// The answers of several nodes. They can be large, so parse them off the control thread.
+#[derive(Debug)]
+pub struct Answers(Vec<(Source, Result<String, String>)>);
+
+impl Answers {
+    /// Returns the answers, and the nodes that have given none.
+    pub fn parse<T: DeserializeOwned>(self) -> (Vec<(Source, T)>, Vec<Missing>) {
+        let (mut answers, mut missing) = (Vec::new(), Vec::new());
+        for (source, json) in self.0 {
+            match json.and_then(|json| serde_json::from_str(&json).map_err(|error| error.to_string())) {
+                Ok(answer) => answers.push((source, answer)),
+                Err(error) => missing.push(Missing { id: source.id, address: source.address, error }),
+            }
+        }
+        (answers, missing)
+    }
+}
+
+impl Control {
+    /// Asks all living nodes, or `only` one of them. This node always counts as living.
+    pub async fn inspect(self: &Arc<Self>, topic: Topic, only: Option<NodeId>) -> Answers {
+        let topology = self.node.topology.load_full();
+        let ask = async |info: &NodeInfo| {
+            let answer = if info.id == self.node.id {
+                Arc::clone(self).answer(topic).await
+            } else if topology.is_upgrading() {
+                Err("other nodes are not asked until the upgrade is complete".into())
+            } else {
+                self.ask_peer(info, topic).await
+            };
+            let address = format!("{}:{}", info.address.host, info.address.client_port);
+            (Source { id: info.id.to_string(), address }, answer)
+        };
+        let mut requests = Vec::new();
+        for (id, node) in &topology.nodes {
+            if (node.state == NodeState::Alive || *id == self.node.id) && only.is_none_or(|only| only == *id)
+            {
+                requests.push(ask(&node.info));
+            }
+        }
+        Answers(join_all(requests).await)
+    }
+
+    async fn ask_peer(&self, peer: &NodeInfo, topic: Topic) -> Result<String, String> {
+        let request = Ask::Inspect(to_json(&topic));
+        let ask = || self.inspections.ask(Some(peer.id), &peer.address, &request, TIMEOUT);
+        let mut response = ask().await;
+        if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut) {
+            // The pooled connections may be from before a restart of the peer.
+            self.inspections.forget(&peer.address);
+            response = ask().await;
+        }
+        match response.map_err(|error| error.to_string())? {
+            Told::Inspected(answer) => answer,
+            _ => Err("it has answered another request".into()),
+        }
+    }
+
+    /// Answers the request of another node.
+    pub(super) async fn answer_peer(self: Arc<Self>, topic: &str) -> Result<String, String> {
+        let topic = serde_json::from_str(topic).map_err(|_| "its release does not support this request")?;
+        self.answer(topic).await
+    }
+
+    async fn answer(self: Arc<Self>, topic: Topic) -> Result<String, String> {
+        let work = move || match topic {
+            Topic::Figures => to_json(&self.figures()),
+            Topic::History(since_ms) => {
+                let points = lock(&self.history).since(since_ms);
+                to_json(&points)
+            }
+            Topic::Report => report::json(&self.node, &self.beats, self.usage()),
+            Topic::SlowCommands => to_json(&slow_commands::of_node(&self.node)),
+            Topic::Clients => to_json(&clients::of_node(&self.node)),
+        };
+        tasks::blocking(work).await.map_err(|error| error.to_string())
+    }
+}
+
+fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("plain data")
+}
+
+fn label(text: &str) -> String {
+    text[..text.floor_char_boundary(LABEL_LIMIT)].into()
+}

@@ -1,0 +1,49 @@
+//! Client connections from within the process, on which the console runs the commands of its users.
+//!
+//! Such a connection is a socket pair. Its event loop treats it like any client at the user's address, so ACL rules,
+//! protected mode, `maxclients`, `MONITOR` and the logs all apply.
+
+use std::{io, net::SocketAddr, os::unix::net::UnixStream, sync::Arc};
+
+use ringfort_protocol::Resp;
+
+use super::{
+    balance::{Balancer, Handover},
+    socket::DetachedSocket,
+};
+use crate::{
+    acl::User,
+    clients::{Client, PortKind},
+    commands::connection::let_in,
+    node::Node,
+};
+
+/// An authenticated user of the admin port.
+#[derive(Debug)]
+pub struct Guest {
+    /// The address that its request comes from.
+    pub peer: SocketAddr,
+    /// The address that its request came to.
+    pub local: SocketAddr,
+    /// The user.
+    pub user: Arc<User>,
+}
+
+impl Guest {
+    /// Opens a blocking connection as this user. It speaks RESP3, and its reads do not count as a use of their keys.
+    pub fn connect(self, balancer: &Balancer) -> io::Result<UnixStream> {
+        let (own, served) = UnixStream::pair()?;
+        served.set_nonblocking(true)?;
+        let socket = DetachedSocket::Internal(served, Box::new(self));
+        balancer.try_assign(Handover { door: PortKind::Client, socket })?;
+        Ok(own)
+    }
+
+    pub(super) fn log_in(&self, node: &Node, client: &mut Client) {
+        client.authenticated = false;
+        let_in(node, client, Arc::clone(&self.user));
+        client.speak(Resp::V3);
+        client.no_touch = true;
+        client.shared.texts().lib_name = "ringfort-console".into();
+    }
+}

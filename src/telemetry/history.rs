@@ -1,0 +1,180 @@
+//! The last hour of a node, for charts: one [`Point`] every five seconds.
+//!
+//! The times of points are multiples of the step on the wall clock, so the points of different nodes can be added up.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::durations::Durations;
+
+/// The time between two points.
+pub const STEP_MS: u64 = 5_000;
+
+/// The points that a node keeps: one hour.
+pub const POINTS_LIMIT: usize = 720;
+
+/// Counts of events, or their rates per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Activity<T> {
+    /// Commands of the node's clients.
+    pub requests: T,
+    /// Requests that were forwarded to other nodes.
+    pub forwarded: T,
+    /// Reads that found their key.
+    pub hits: T,
+    /// Reads that did not.
+    pub misses: T,
+    /// Evicted keys.
+    pub evictions: T,
+    /// Expired keys.
+    pub expiries: T,
+}
+
+impl<T> Activity<T> {
+    fn zip<R>(self, other: Self, combine: impl Fn(T, T) -> R) -> Activity<R> {
+        Activity {
+            requests: combine(self.requests, other.requests),
+            forwarded: combine(self.forwarded, other.forwarded),
+            hits: combine(self.hits, other.hits),
+            misses: combine(self.misses, other.misses),
+            evictions: combine(self.evictions, other.evictions),
+            expiries: combine(self.expiries, other.expiries),
+        }
+    }
+}
+
+/// Values at one instant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gauges {
+    /// The memory that counts towards the limit.
+    pub used_bytes: u64,
+    /// The memory limit; 0 if there is none.
+    pub limit_bytes: u64,
+    /// Client connections.
+    pub clients: u64,
+    /// The largest lag of a replica behind a primary on the node.
+    pub lag_bytes: u64,
+}
+
+/// One step of one node, or the sum of several nodes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Point {
+    /// The end of the step, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The mean rates during the step.
+    pub rates: Activity<f32>,
+    /// The values at its end.
+    pub gauges: Gauges,
+    /// The durations of its sampled commands.
+    pub durations: Durations,
+}
+
+impl Point {
+    /// Adds the point of another node.
+    pub fn add(&mut self, other: &Self) {
+        self.rates = self.rates.zip(other.rates, |own, other| own + other);
+        let (own, theirs) = (self.gauges, other.gauges);
+        self.gauges = Gauges {
+            used_bytes: own.used_bytes.saturating_add(theirs.used_bytes),
+            limit_bytes: own.limit_bytes.saturating_add(theirs.limit_bytes),
+            clients: own.clients.saturating_add(theirs.clients),
+            lag_bytes: own.lag_bytes.max(theirs.lag_bytes),
+        };
+        self.durations.add(&other.durations);
+    }
+}
+
+/// The state of a node at one instant.
+#[derive(Debug, Default)]
+pub struct Reading {
+    /// Its counters.
+    pub counts: Activity<u64>,
+    /// Its gauges.
+    pub gauges: Gauges,
+    /// The durations of the sampled commands since the last reading.
+    pub durations: Durations,
+}
+
+/// The points of one node, in ascending order of time.
+#[derive(Debug, Default)]
+pub struct History {
+    points: VecDeque<Point>,
+    /// The step and the boot time of the last reading, and its counters.
+    last: Option<(u64, u64, Activity<u64>)>,
+}
+
+impl History {
+    /// Adds a point if a step has ended. Call it at least once a second.
+    pub fn advance(&mut self, wall_ms: u64, boot_ns: u64, read: impl FnOnce() -> Reading) {
+        let time_ms = wall_ms - wall_ms % STEP_MS;
+        if self.last.is_some_and(|(last_ms, ..)| last_ms == time_ms) {
+            return;
+        }
+        let Reading { counts, gauges, durations } = read();
+        let Some((_, then_ns, before)) = self.last.replace((time_ms, boot_ns, counts)) else { return };
+        let seconds = boot_ns.saturating_sub(then_ns).max(1) as f32 / 1e9;
+        // A counter that has become smaller was reset, and has counted from zero since.
+        let rates = counts.zip(before, |now, before| now.checked_sub(before).unwrap_or(now) as f32 / seconds);
+        // The wall clock may have been set back.
+        self.points.truncate(self.points.partition_point(|point| point.time_ms < time_ms));
+        if self.points.len() == POINTS_LIMIT {
+            self.points.pop_front();
+        }
+        self.points.push_back(Point { time_ms, rates, gauges, durations });
+    }
+
+    /// The points after a time, and in any case the newest one.
+    pub fn since(&self, time_ms: u64) -> Vec<Point> {
+        let first = self.points.partition_point(|point| point.time_ms <= time_ms);
+        self.points.range(first.min(self.points.len().saturating_sub(1))..).cloned().collect()
+    }
+
+    /// The rates of the last complete step.
+    pub fn rates(&self) -> Activity<f32> {
+        self.points.back().map(|point| point.rates).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn advance(history: &mut History, wall_s: u64, boot_s: u64, requests: u64) {
+        let reading =
+            || Reading { counts: Activity { requests, ..Activity::default() }, ..Reading::default() };
+        history.advance(wall_s * 1_000, boot_s * 1_000_000_000, reading);
+    }
+
+    fn requests(history: &History) -> Vec<(u64, f32)> {
+        history.since(0).iter().map(|point| (point.time_ms / 1_000, point.rates.requests)).collect()
+    }
+
+    #[test]
+    fn points_are_aligned_and_survive_a_reset_of_the_counters() {
+        let mut history = History::default();
+        for (second, count) in [(3, 0), (4, 10), (5, 20), (9, 60), (10, 70), (16, 12)] {
+            advance(&mut history, second, second, count);
+        }
+        assert_eq!(requests(&history), [(5, 10.0), (10, 10.0), (15, 2.0)]);
+        let times = |since| Vec::from_iter(history.since(since).iter().map(|point| point.time_ms));
+        assert_eq!((times(5_000), times(99_000)), (vec![10_000, 15_000], vec![15_000]));
+    }
+
+    #[test]
+    fn one_hour_is_kept() {
+        let mut history = History::default();
+        (0..=7_200).for_each(|second| advance(&mut history, second, second, second));
+        let points = requests(&history);
+        assert_eq!((points.len(), points[0], points[719]), (POINTS_LIMIT, (3_605, 1.0), (7_200, 1.0)));
+    }
+
+    #[test]
+    fn times_stay_in_order_when_the_clock_is_set_back() {
+        let mut history = History::default();
+        for (wall, boot) in [(100, 0), (105, 5), (110, 10), (115, 15), (110, 20)] {
+            advance(&mut history, wall, boot, boot);
+        }
+        assert_eq!(requests(&history), [(105, 1.0), (110, 1.0)]);
+    }
+}

@@ -1,0 +1,247 @@
+"""The JSON API of the console as scripts use it, and `ringfort top`."""
+
+import base64
+import concurrent.futures
+import contextlib
+import fcntl
+import json
+import os
+import pty
+import select
+import signal
+import ssl
+import struct
+import subprocess
+import sys
+import termios
+import urllib.request
+
+import pytest
+import redis
+
+from console import request
+from nodes import ADMIN_DOOR, PATIENCE, Cluster, Node, binary, free_port
+
+MONITORING = ["cluster", "events", "figures", "history"]
+RESTRICTED = ["doctor", "slowlog", "clients", "settings", "hotkeys", "prefixes", "plan", "bigkeys"]
+
+
+@pytest.fixture
+def node():
+    with Cluster(1, arguments=["--shards", "4", "--lease-ms", "5000"]) as cluster:
+        yield cluster.nodes[0]
+
+
+def get(node, path, **headers):
+    return request(node, "GET", f"/api/v1/{path}", headers=headers)
+
+
+def run(node, *commands, **headers):
+    return request(node, "POST", "/api/v1/commands", {"commands": commands}, headers)
+
+
+def basic(user, password):
+    return {"Authorization": "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()}
+
+
+def test_commands_run_for_the_whole_cluster(empty, keys):
+    node = empty.cluster.nodes[1]
+    writes = [["SET", key, {"hex": "ff" * 200}] for key in keys]
+    answer = run(node, *writes, "DBSIZE", ["GETRANGE", keys[0], 0, 1], "NOPE", "HSET h a 1", "HGETALL h").json
+    assert answer["replies"][:300] == [{"status": "OK"}] * 300 and not answer["truncated"]
+    size, value, error, _, pairs = answer["replies"][300:]
+    assert (size, value, pairs) == (300, {"hex": "ffff"}, {"map": [["a", "1"]]})
+    assert error["error"].startswith("ERR unknown command")
+    figures = get(node, "figures").json
+    assert len(figures["nodes"]) == 3 and figures["missing"] == []
+
+
+def test_prefixes_are_estimated_from_a_sample(empty):
+    node = empty.cluster.nodes[0]
+    with node.connect() as client:
+        for start in range(0, 40_000, 2_000):
+            client.pipeline([("SET", f"a:{n:06}", "x" * 92) for n in range(start, start + 2_000)])
+            client.pipeline([("SET", f"b:{{tag}}:{n:06}", "x" * 986) for n in range(start, start + 500)])
+    sample = get(node, "prefixes").json
+    assert sample["sampled"] <= 6_010
+    assert [prefix["key"] for prefix in sample["prefixes"]] == ["b:", "a:"]
+    assert [prefix["bytes"] for prefix in sample["prefixes"]] == pytest.approx([10_000_000, 4_000_000], rel=0.05)
+
+
+def test_bad_requests_get_a_reason_and_run_nothing(node):
+    def post(body, **headers):
+        return request(node, "POST", "/api/v1/commands", body, headers)
+
+    write = "SET k v"
+    for answer, status, reason in [
+        (post(b"{"), 400, "JSON"),
+        (post({"command": write}), 400, "expected `db` or `commands`"),
+        (post({"commands": [write, "GET 'k"]}), 400, "unbalanced quotes"),
+        (post({"commands": [write, "MONITOR"]}), 400, "lasting connection"),
+        (post({"commands": [write] * 1_001}), 400, "at most 1000"),
+        (post({"commands": [write], "db": 16}), 400, "out of range"),
+        (post(b"", **{"Content-Length": "2000000"}), 413, "at most 1048576 bytes"),
+        (post({"commands": [write]}, **{"Content-Type": "text/plain"}), 415, "application/json"),
+        (post({"commands": [write]}, Origin="http://127.0.0.1:1"), 403, "other web pages"),
+        (post({"commands": [write]}, Host="cache.example.org"), 403, "console-hosts"),
+        (get(node, "commands"), 405, "POST"),
+        (get(node, "nothing"), 404, "cluster"),
+        (get(node, "history?since=soon"), 400, "since"),
+        (get(node, "history?node=abc"), 404, "no node"),
+        (get(node, "hotkeys?count=0"), 400, "between 1 and 1000"),
+    ]:
+        assert (answer.status, reason in answer.json["error"]) == (status, True), answer.text
+    assert post(b'\xef\xbb\xbf{"commands": ["DBSIZE"]}\r\n').json["replies"] == [0]
+
+
+def test_settings_name_further_hosts_and_turn_the_console_off(node):
+    page = request(node, "GET", "/")
+    assert page.status == 200 and page.headers["Content-Security-Policy"].startswith("default-src 'none';")
+    run(node, "CONFIG SET console-hosts 'a.example.org cache.example.org'")
+    assert get(node, "cluster", Host="Cache.example.org:443").status == 200
+    assert run(node, "CONFIG SET console no").json["replies"] == [{"status": "OK"}]
+    paths = ["/", "/assets/src/app.js", "/api/v1/cluster", "/status", "/metrics"]
+    assert [request(node, "GET", path).status for path in paths] == [404, 404, 404, 200, 200]
+
+
+def test_each_route_needs_the_rights_of_its_command(node):
+    def statuses(paths, **headers):
+        return {get(node, path, **headers).status for path in paths}
+
+    run(node, "SET mine:1 v", "SET theirs:1 v", "ACL SETUSER ann on >hers +ping", "CONFIG SET requirepass secret")
+    ann, admin = basic("ann", "hers"), basic("", "secret")
+    assert (statuses(MONITORING), statuses(RESTRICTED), run(node, "PING").status) == ({200}, {401}, 401)
+    assert (statuses(RESTRICTED, **ann), statuses(RESTRICTED, **admin)) == ({403}, {200})
+    assert run(node, "PING", **basic("ann", "secret")).status == 401
+    pong, refused = run(node, "PING", "GET mine:1", **ann).json["replies"]
+    assert pong == {"status": "PONG"} and refused["error"].startswith("NOPERM")
+
+    run(node, "CONFIG SET admin-auth reads", **admin)
+    assert [statuses(MONITORING, **headers) for headers in ({}, ann, admin)] == [{401}, {403}, {200}]
+    run(node, "ACL SETUSER ann ~mine:* +ringfort", **admin)
+    assert {prefix["key"] for prefix in get(node, "prefixes", **ann).json["prefixes"]} == {"mine:", None}
+    assert {key["key"] for key in get(node, "bigkeys", **ann).json["keys"]} == {"mine:1", None}
+
+
+def test_a_session_needs_its_cookie_and_its_token_and_ends_with_its_user(node):
+    admin = basic("", "secret")
+    run(node, "ACL SETUSER ann on >hers +acl|whoami", "CONFIG SET requirepass secret")
+    for ending in ("ACL SETUSER ann off", "ACL SETUSER ann resetpass >new", "ACL DELUSER ann", None):
+        run(node, "ACL SETUSER ann on >hers +acl|whoami", **admin)
+        login = request(node, "POST", "/api/v1/session", {"user": "ann", "password": "hers"})
+        cookie, *attributes = login.headers["Set-Cookie"].split("; ")
+        assert {"HttpOnly", "SameSite=Strict"} <= set(attributes)
+        session = {"Cookie": f"other={'x' * 10_000}; {cookie}", "X-Ringfort-Session": login.json["token"]}
+        assert run(node, "ACL WHOAMI", **session).json["replies"] == ["ann"]
+        assert [run(node, "ACL WHOAMI", **{name: session[name]}).status for name in session] == [401, 401]
+        run(node, ending, **admin) if ending else request(node, "DELETE", "/api/v1/session", headers=session)
+        assert run(node, "ACL WHOAMI", **session).status == 401, ending
+
+
+def test_waiting_commands_and_full_client_lists_leave_the_views_and_health_checks_alone(node):
+    with node.connect() as client, concurrent.futures.ThreadPoolExecutor(64) as pool:
+        waiting = [pool.submit(run, node, "BLPOP queue 0") for _ in range(64)]
+        while client("CLIENT", "LIST").count(b"cmd=blpop") < 64:
+            assert not any(request.done() for request in waiting)
+        assert request(node, "GET", "/healthz").status == 200
+        assert (get(node, "cluster").status, client("RPUSH", "queue", *range(64))) == (503, 64)
+        assert len({request.result().json["replies"][0][1] for request in waiting}) == 64
+
+        assert client("CONFIG", "SET", "maxclients", 1) == "OK"
+        refused = run(node, "PING")
+        assert (refused.status, refused.json["error"]) == (503, "ERR max number of clients reached")
+        assert {get(node, path).status for path in [*MONITORING, "doctor", "clients"]} == {200}
+
+
+def test_a_node_that_hangs_is_named_as_missing():
+    with Cluster(arguments=["--lease-ms", "10000", "--shards", "4"]) as cluster:
+        first = cluster.nodes[0]
+        status = first.status()
+        followers = [known["address"] for known in status["nodes"] if known["id"] != status["leader"]]
+        hung = next(node for node in cluster.nodes[1:] if node.name in followers)
+        hung.signal(signal.SIGSTOP)
+        figures = get(first, "figures").json
+        assert (len(figures["nodes"]), [node["address"] for node in figures["missing"]]) == (2, [hung.name])
+
+
+def test_protected_mode_keeps_other_machines_out(network):
+    script = """
+import http.client, sys
+connection = http.client.HTTPConnection(sys.argv[1], 8379, timeout=30)
+connection.request("POST", "/api/v1/commands", sys.argv[2], {"Content-Type": "application/json"})
+print(connection.getresponse().read().decode())
+"""
+
+    def from_machine(number, host, command):
+        arguments = [sys.executable, "-c", script, host, json.dumps({"commands": [command]})]
+        done = subprocess.run([*network.place(number)[2], *arguments], capture_output=True, timeout=PATIENCE)
+        return done.stdout.decode()
+
+    with Cluster(0, place=network.place, arguments=network.arguments) as cluster:
+        node, host = cluster.new(), network.host(0)
+        node.run(binary(), "--bind", host, "127.0.0.1")
+        cluster.until("it serves its own machine", lambda: "PONG" in from_machine(0, "127.0.0.1", "PING"))
+        assert "protected mode" in from_machine(1, host, "PING")
+        assert "OK" in from_machine(0, "127.0.0.1", "CONFIG SET protected-mode no")
+        assert f"addr={network.host(1)}:" in from_machine(1, host, "CLIENT INFO")
+
+
+@pytest.mark.parametrize("tls_admin", ["no", "yes"])
+def test_the_admin_port_is_no_way_around_client_certificates(tmp_path, tls_admin):
+    subprocess.run([binary(), "cert", tmp_path], check=True, capture_output=True, timeout=PATIENCE)
+    context = ssl.create_default_context(cafile=tmp_path / "ca.crt")
+    context.load_cert_chain(tmp_path / "client.crt", tmp_path / "client.key")
+    port, guard = free_port()
+    files = {"cert": "node.crt", "key": "node.key", "ca-cert": "ca.crt"}
+    options = [word for name, file in files.items() for word in (f"--tls-{name}-file", str(tmp_path / file))]
+
+    def status(path):
+        address = f"{'https' if tls_admin == 'yes' else 'http'}://127.0.0.1:{port + ADMIN_DOOR}/api/v1/{path}"
+        try:
+            with urllib.request.urlopen(address, context=context, timeout=PATIENCE) as answer:
+                return answer.status
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    with guard, Cluster(0) as cluster:
+        cluster.nodes.append(Node(tmp_path / "node", "127.0.0.1", 0, arguments=options))
+        cluster.nodes[0].run(binary(), "--tls-port", str(port), "--tls-admin", tls_admin)
+        cluster.until("it shows the cluster", lambda: status("cluster") == 200)
+        assert {status(path) for path in RESTRICTED} == {200 if tls_admin == "yes" else 403}
+
+
+def test_top_prints_the_cluster_once_where_there_is_no_terminal(empty):
+    node = empty.cluster.nodes[0]
+    with redis.Redis(*node.address) as client:
+        client.eval("for i = 1, 20 do redis.call('SET', 'page:' .. i, i) end", 0)
+    with node.connect() as client:
+        client.pipeline([("INCR", "hot\x1b[2J")] * 20_000)
+    done = subprocess.run([binary(), "top", "--node", node.name], capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stderr
+    for text in ["All 3 nodes are up", "leader", r"hot\u001b[2J", "page:", *(n.name for n in empty.cluster.nodes)]:
+        assert text in done.stdout, done.stdout
+
+
+def test_top_goes_on_with_another_node_and_restores_the_terminal(cluster):
+    first = cluster.nodes[0]
+    controller, terminal = pty.openpty()
+    fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", 30, 100, 0, 0))
+    before, shown = termios.tcgetattr(terminal), bytearray()
+
+    def shows(text):
+        while select.select([controller], [], [], 0)[0]:
+            shown.extend(os.read(controller, 1 << 16))
+        return text in shown
+
+    command = [binary(), "top", "--node", first.name]
+    with contextlib.ExitStack() as cleanup:
+        for descriptor in (controller, terminal):
+            cleanup.callback(os.close, descriptor)
+        top = cleanup.enter_context(subprocess.Popen(command, stdin=terminal, stdout=terminal, start_new_session=True))
+        cleanup.callback(top.kill)
+        cluster.until("it shows the cluster", lambda: shows(b"replicated."))
+        first.kill()
+        cluster.until("it shows the failure", lambda: shows(b"WARNING"))
+        os.write(controller, b"q")
+        cluster.until("it ends", lambda: shows(b"") and top.poll() == 0)
+        assert termios.tcgetattr(terminal) == before
