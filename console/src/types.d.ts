@@ -171,7 +171,14 @@ export interface Paths {
   doctor: { findings: Finding[]; advice: Finding[] };
   hotkeys: { keys: HotKey[]; missing: string[] };
   bigkeys: { keys: BigKey[]; visited: number; cursor: string; progress: number };
-  prefixes: { prefixes: Prefix[]; sampled: number; keys: number; bytes: number; missing: string[] };
+  prefixes: {
+    prefixes: Prefix[];
+    sampled: number;
+    keys: number;
+    bytes: number;
+    missed_bytes: number;
+    missing: string[];
+  };
   slowlog: { commands: SlowCommand[]; missing: Missing[] };
   clients: { groups: ClientGroup[]; missing: Missing[] };
   settings: { settings: Setting[] };

@@ -93,7 +93,11 @@ export function Bar({ ratio, color, children }) {
 /** @param {{ node: Node }} props */
 export function NodeName({ node }) {
   const swatch = node.state === "dead" ? { borderColor: colorOf(node.id) } : { background: colorOf(node.id) };
-  return html`<span class="node-name"><span class="swatch" style=${swatch}></span>${show(node.address)}</span>`;
+  // A long host name is shortened, and its port stays visible.
+  const [host, port] = show(node.address).split(/(?=:\d+$)/);
+  return html`<span class="node-name" title=${show(node.address)}>
+    <span class="swatch" style=${swatch}></span><span class="host">${host}</span>${port}
+  </span>`;
 }
 
 /** @param {{ name: KeyName }} props */

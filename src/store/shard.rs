@@ -305,6 +305,11 @@ impl Shard {
         self.lookup(db, key).map_or(0, |place| self.entry(db, place).heap_bytes())
     }
 
+    /// The part of [`super::Store::used_by`] that an existing key accounts for.
+    pub fn used_by_key(&self, db: u8, key: Key<'_>) -> usize {
+        self.bytes_of(db, key) + SPOT
+    }
+
     /// Adds a key that is not there.
     pub(super) fn insert(
         &mut self,

@@ -65,7 +65,26 @@ def test_prefixes_are_estimated_from_a_sample(empty):
     sample = get(node, "prefixes").json
     assert sample["sampled"] <= 6_010
     assert [prefix["key"] for prefix in sample["prefixes"]] == ["b:", "a:"]
-    assert [prefix["bytes"] for prefix in sample["prefixes"]] == pytest.approx([10_000_000, 4_000_000], rel=0.05)
+    assert [prefix["bytes"] for prefix in sample["prefixes"]] == pytest.approx([10_200_000, 4_640_000], rel=0.05)
+    assert sample["missed_bytes"] == 0
+
+    with node.connect() as client:
+        client.pipeline([("SETRANGE", f"large:{n}", 1_000_000, "x") for n in range(30)])
+    sample = get(node, "prefixes").json
+    found = sum(prefix["bytes"] for prefix in sample["prefixes"] if prefix["key"] == "large:")
+    assert found + sample["missed_bytes"] == pytest.approx(sample["bytes"] - 14_840_000, rel=0.05)
+    assert found < 32_000_000
+
+
+def test_the_estimate_for_more_memory_leaves_out_the_memory_of_replicas():
+    """The cache holds half of the keys, which are read evenly. With twice the memory, it would hold nearly all."""
+    cache = ["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru", "--shards", "16", "--lease-ms", "5000"]
+    with Cluster(arguments=cache) as cluster:
+        load = ["-t", "set,get", "-r", "250000", "-n", "500000", "-d", "100", "-P", "64", "-c", "4"]
+        port = str(cluster.nodes[0].address[1])
+        subprocess.run(["redis-benchmark", "-p", port, *load], check=True, capture_output=True, timeout=4 * PATIENCE)
+        gains = [node["hits_gained"][-1] for node in get(cluster.nodes[0], "figures").json["nodes"]]
+        assert all(gain["memory"] == 2 and gain["ratio"] > 0.1 for gain in gains), gains
 
 
 def test_bad_requests_get_a_reason_and_run_nothing(node):

@@ -55,7 +55,7 @@ function drawEvents(plot, events) {
     if (x < bbox.left || x > bbox.left + bbox.width) continue;
     ctx.strokeStyle = ctx.fillStyle = isTrouble(event) ? TROUBLE : EVENT;
     ctx.stroke(new Path2D(`M${x} ${bbox.top}V${bottom}`));
-    ctx.fill(new Path2D(`M${x} ${bottom}l${4 * unit} ${6 * unit}h${-8 * unit}z`));
+    ctx.fill(new Path2D(`M${x} ${bottom}l${4 * unit} ${5 * unit}h${-8 * unit}z`));
   }
   ctx.restore();
 }
@@ -99,7 +99,7 @@ function optionsOf(props, onCursor) {
             splits: () => props.current.x,
             values: (_plot, ticks) => ticks.map((tick) => props.current.formatX?.(tick) ?? ""),
           }
-        : { ...axis, size: 26, space: 75, grid: { show: false }, values: times },
+        : { ...axis, size: 26, gap: 9, space: 75, grid: { show: false }, values: times },
       {
         ...axis,
         size: 56,

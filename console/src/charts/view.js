@@ -99,7 +99,7 @@ function append(old, added) {
 /** @param {{ nodes: NodeFigures[] }} props */
 function MoreMemory({ nodes }) {
   const known = nodes.filter((node) => node.hits_gained.length);
-  if (!known.length) return html`<${Empty}>The estimate needs a memory limit and some thousand reads.<//>`;
+  if (!known.length) return html`<${Empty}>The estimate needs reads, and more than 32,000 keys on a node.<//>`;
   // A node counts by its share of the reads. Without reads, all count the same.
   const reads = (/** @type {NodeFigures} */ node) => node.hits_per_second + node.misses_per_second + 1e-6;
   const steps = known[0].hits_gained;

@@ -27,7 +27,7 @@ function Row({ cluster, node, figures, isSelected, onHover }) {
   const role = cluster.leader === node.id ? "leader" : node.votes ? "voter" : "learner";
   return html`<tr class=${isSelected ? "selected" : ""} onMouseEnter=${() => onHover(node.id)} onMouseLeave=${() => onHover(null)}>
     <th scope="row">
-      <a href=${linkWith({ node: isSelected ? undefined : node.id })} title="Node ${node.id}"><${NodeName} node=${node} /></a>
+      <a href=${linkWith({ node: isSelected ? undefined : node.id })}><${NodeName} node=${node} /></a>
       ${" "}<${StateBadge} node=${node} />
     </th>
     <td><span class="badge ${role === "leader" ? "accent" : ""}">${role}</span></td>

@@ -17,7 +17,7 @@ export const SLOTS = 16_384;
 const BANDS = { replicas: [122, 142], primary: [147, 188], changed: [192, 199] };
 
 /** With more shards, the gaps between them would be thinner than a pixel. */
-const GAPS_LIMIT = 512;
+export const GAPS_LIMIT = 512;
 
 /** The topologies whose changes are still marked. */
 const CHANGES_LIMIT = 20;

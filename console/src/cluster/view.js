@@ -2,6 +2,7 @@
 
 import { useState } from "../../vendor/hooks.js";
 import { show } from "../bytes.js";
+import { PALETTE } from "../colors.js";
 import { compact, count, duration, percent, size, sum } from "../format.js";
 import { useFigures } from "../hooks.js";
 import { html } from "../html.js";
@@ -9,7 +10,7 @@ import { link, linkWith } from "../route.js";
 import { Card, Segments } from "../widgets.js";
 import { Nodes } from "./nodes.js";
 import { Doctor, Events } from "./notices.js";
-import { Ring } from "./ring.js";
+import { GAPS_LIMIT, Ring } from "./ring.js";
 
 /** @import { NodeFigures, ViewProps } from "../types.js" */
 
@@ -42,10 +43,11 @@ export function ClusterView({ cluster, events, params }) {
   const figures = useFigures(cluster);
   const [hovered, setHovered] = useState(/** @type {string | null} */ (null));
   const selected = params.get("node");
-  const byNode = params.get("order") === "node";
+  const isCrowded = cluster.nodes.length > PALETTE.length || cluster.ring.length > GAPS_LIMIT;
+  const byNode = (params.get("order") ?? (isCrowded ? "node" : "slot")) === "node";
   const { level, text } = cluster.health;
   const orders = [
-    ["By slot", linkWith({ order: undefined }), !byNode],
+    ["By slot", linkWith({ order: "slot" }), !byNode],
     ["By node", linkWith({ order: "node" }), byNode],
   ];
   return html`

@@ -39,18 +39,25 @@ function PrefixLink({ prefix: { db, key, key_hex } }) {
 }
 
 /** @param {Paths["prefixes"]} sample */
-function prefixRows({ prefixes, bytes }) {
+function prefixRows({ prefixes, bytes, missed_bytes: missed }) {
   /** @type {(prefix: Prefix, isChild: boolean) => Children[]} */
   const row = (prefix, isChild) => [
     html`<span class=${isChild ? "child" : ""}><${PrefixLink} prefix=${prefix} /></span>`,
     compact(prefix.keys),
-    percent(prefix.bytes / bytes),
-    html`<${Bar} ratio=${prefix.bytes / prefixes[0].bytes}>${size(prefix.bytes)}<//>`,
+    percent(Math.min(1, prefix.bytes / bytes)),
+    html`<${Bar} ratio=${prefix.bytes / bytes}>${size(prefix.bytes)}<//>`,
   ];
-  return prefixes.flatMap((prefix) => [
+  const rows = prefixes.flatMap((prefix) => [
     row(prefix, false),
     ...prefix.children.filter((child) => child.keys > 1).map((child) => row(child, true)),
   ]);
+  const rest = [
+    html`<span class="note">big keys outside the sample</span>`,
+    "–",
+    percent(missed / bytes),
+    html`<${Bar} ratio=${missed / bytes}>${size(missed)}<//>`,
+  ];
+  return missed ? [rest, ...rows] : rows;
 }
 
 /** @param {ViewProps} props */
@@ -86,7 +93,7 @@ export function HotView({ cluster }) {
       prefixes,
       {
         title: "Memory by prefix",
-        note: `Names and values, without replicas${prefixes.data ? `; from a sample of ${count(prefixes.data.sampled)}` : ""}`,
+        note: `Without replicas${prefixes.data ? `; from a sample of ${count(prefixes.data.sampled)}` : ""}`,
         empty: "There are no keys.",
         columns: [
           ["Prefix", "grow"],

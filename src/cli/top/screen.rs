@@ -15,7 +15,7 @@ use crate::{
         events::utc,
         load::{name, size},
     },
-    commands::load::Prefix,
+    commands::load::{Prefix, Prefixes},
     control::{inspect::figures::NodeFigures, status::NodeStatus},
     log::escape,
     ops::summary::{Level, Summary},
@@ -193,7 +193,12 @@ impl Screen {
             Row::new([size(prefix.bytes), prefix.keys.to_string(), shown])
         };
         let sample = self.snapshot.prefixes.as_ref().map(Result::as_ref).transpose();
-        let rows = sample.map(|sample| sample.iter().flat_map(|sample| &sample.prefixes).map(row).collect());
+        let rows_of = |sample: &Prefixes| {
+            let missed = [size(sample.missed_bytes), "-".into(), "(big keys outside the sample)".into()];
+            let missed = (sample.missed_bytes > 0).then(|| Row::new(missed));
+            Vec::from_iter(missed.into_iter().chain(sample.prefixes.iter().map(row)))
+        };
+        let rows = sample.map(|sample| sample.map(rows_of).unwrap_or_default());
         table("Memory by prefix, sampled".into(), &[("memory", 9), ("keys", 9), ("prefix", 0)], rows)
     }
 

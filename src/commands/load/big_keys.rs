@@ -122,7 +122,7 @@ pub(super) fn find(node: &Node, count: usize, from: Cursor, now: u64) -> Option<
     Some(Found { keys: biggest.into_sorted_vec().into_iter().map(|key| key.0).collect(), visited, next })
 }
 
-pub(super) fn value_bytes(value: Value<'_>) -> usize {
+fn value_bytes(value: Value<'_>) -> usize {
     match value {
         Value::Str(bytes) | Value::Packed(_, bytes) => bytes.len(),
         Value::Shared(bytes) => bytes.len(),

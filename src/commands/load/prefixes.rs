@@ -2,13 +2,16 @@
 //!
 //! Each node walks over the slots of its primaries and takes every n-th key, so a sample costs about a millisecond however
 //! many keys there are. A key counts for its first segment, and for its first two segments unless the second is an id.
+//!
+//! A sampled key stands for n keys. That would turn one long queue into n of them, so large keys count only for as much memory
+//! as their shard really has. Large keys that the sample misses show as the difference to the exact total.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use ringfort_cluster::NodeId;
+use ringfort_cluster::{NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{KeyName, Response, big_keys::value_bytes, missing};
+use super::{KeyName, Response, missing};
 use crate::{
     node::Node,
     store::{DATABASES, Point},
@@ -17,6 +20,12 @@ use crate::{
 
 /// The keys that a node samples.
 const SAMPLES: usize = 2_000;
+
+/// A key is large if it takes this many times the mean memory of the node's keys.
+const LARGE_FACTOR: usize = 20;
+
+/// A difference to the exact total of less than one part in so many is taken for noise.
+const NOISE_SHARE: u64 = 10;
 
 /// The prefixes that a node reports.
 const PREFIXES_LIMIT: usize = 200;
@@ -55,7 +64,9 @@ type Path = (u8, Vec<u8>, Vec<u8>);
 pub struct Sample {
     sampled: u64,
     keys: u64,
+    /// The exact memory of its primaries, and the part of it that the sample accounts for.
     bytes: u64,
+    estimated_bytes: u64,
     estimates: Vec<(Path, Estimate)>,
 }
 
@@ -68,8 +79,10 @@ pub struct Prefixes {
     pub sampled: u64,
     /// The estimated number of all keys.
     pub keys: u64,
-    /// The estimated bytes of all names and values, without replicas.
+    /// The memory of all keys, without replicas.
     pub bytes: u64,
+    /// The part of it that is in large keys which the sample has missed.
+    pub missed_bytes: u64,
     /// The addresses of living nodes that have not answered.
     pub missing: Vec<String>,
 }
@@ -82,7 +95,7 @@ pub struct Prefix {
     pub name: KeyName,
     /// The estimated number of keys.
     pub keys: u64,
-    /// The estimated bytes of their names and values.
+    /// Their estimated memory.
     pub bytes: u64,
     /// The largest longer prefixes.
     pub children: Vec<Prefix>,
@@ -103,32 +116,58 @@ fn prefixes_of(name: &[u8]) -> (&[u8], Option<&[u8]>) {
     (&name[..=first], second.map(|end| &name[..=end]))
 }
 
-pub(super) fn sample(node: &Node, now: u64) -> Sample {
-    let (topology, me) = (node.topology.load(), node.member());
-    let stride = node.store.primary_keys().div_ceil(SAMPLES).max(1);
-    let (mut sample, mut estimates) = (Sample::default(), BTreeMap::<Path, Estimate>::new());
-    let mut passed = 0;
-    for (id, _) in topology.shards().filter(|(_, shard)| shard.primary == Some(me)) {
-        let shard = node.store.lock(id);
-        for (db, slot) in (0..DATABASES).flat_map(|db| shard.slots().map(move |slot| (db, slot))) {
-            passed += shard.slot_len(db, slot);
-            if passed < stride {
-                continue;
-            }
-            shard.scan_slot(db, Point { slot, hash: 0 }, passed / stride, now, |name, value| {
-                let (keys, bytes) = (stride as u64, (name.len() + value_bytes(value)) as u64 * stride as u64);
-                (sample.sampled, sample.keys, sample.bytes) =
-                    (sample.sampled + 1, sample.keys + keys, sample.bytes + bytes);
-                let name = &name[..name.len().min(PREFIX_NAME_LIMIT)];
-                let (first, second) = prefixes_of(name);
-                for longer in std::iter::once(&[][..]).chain(second) {
-                    estimates
-                        .entry((db, first.to_vec(), longer.to_vec()))
-                        .or_default()
-                        .add(keys, bytes, name);
-                }
+/// A key of the sample.
+struct SampledKey {
+    db: u8,
+    name: Vec<u8>,
+    bytes: usize,
+}
+
+/// Takes every `stride`-th key of a shard. `passed` counts the keys since the last one that was taken, over all shards.
+fn sample_shard(node: &Node, id: ShardId, stride: usize, passed: &mut usize, now: u64) -> Vec<SampledKey> {
+    let (shard, mut keys) = (node.store.lock(id), Vec::new());
+    for (db, slot) in (0..DATABASES).flat_map(|db| shard.slots().map(move |slot| (db, slot))) {
+        *passed += shard.slot_len(db, slot);
+        if *passed >= stride {
+            shard.scan_slot(db, Point { slot, hash: 0 }, *passed / stride, now, |name, _| {
+                let bytes = shard.used_by_key(db, node.store.key(name));
+                keys.push(SampledKey { db, name: name[..name.len().min(PREFIX_NAME_LIMIT)].to_vec(), bytes });
             });
-            passed %= stride;
+            *passed %= stride;
+        }
+    }
+    keys
+}
+
+/// The number of keys that a large key stands for, so that the estimate of its shard does not exceed `shard_bytes`.
+fn weight_of_large(keys: &[SampledKey], stride: usize, large: usize, shard_bytes: usize) -> f64 {
+    let sum = |is_large| {
+        keys.iter().map(|key| key.bytes).filter(|bytes| (*bytes >= large) == is_large).sum::<usize>()
+    };
+    let left = shard_bytes.saturating_sub(sum(false) * stride);
+    (left as f64 / sum(true).max(1) as f64).clamp(1.0, stride as f64)
+}
+
+pub(super) fn sample(node: &Node, now: u64) -> Sample {
+    let (topology, me, store) = (node.topology.load(), node.member(), &node.store);
+    let stride = store.primary_keys().div_ceil(SAMPLES).max(1);
+    let large =
+        LARGE_FACTOR * store.used().saturating_sub(store.used_by_copies()) / store.primary_keys().max(1);
+    let (mut sample, mut estimates, mut passed) = (Sample::default(), BTreeMap::<Path, Estimate>::new(), 0);
+    for (id, _) in topology.shards().filter(|(_, shard)| shard.primary == Some(me)) {
+        let (keys, shard_bytes) = (sample_shard(node, id, stride, &mut passed, now), store.used_by(id));
+        let weight_of_large = weight_of_large(&keys, stride, large, shard_bytes);
+        sample.bytes += shard_bytes as u64;
+        for SampledKey { db, name, bytes } in keys {
+            let weight = if bytes >= large { weight_of_large } else { stride as f64 };
+            let (keys, bytes) = (weight.round() as u64, (bytes as f64 * weight) as u64);
+            sample.sampled += 1;
+            sample.keys += keys;
+            sample.estimated_bytes += bytes;
+            let (first, second) = prefixes_of(&name);
+            for longer in std::iter::once(&[][..]).chain(second) {
+                estimates.entry((db, first.to_vec(), longer.to_vec())).or_default().add(keys, bytes, &name);
+            }
         }
     }
     sample.estimates = largest_first(estimates);
@@ -158,6 +197,7 @@ impl Prefixes {
             total.sampled += sample.sampled;
             total.keys += sample.keys;
             total.bytes += sample.bytes;
+            total.estimated_bytes += sample.estimated_bytes;
             for (path, Estimate { keys, bytes, example }) in sample.estimates {
                 sums.entry(path).or_default().add(keys, bytes, &example);
             }
@@ -187,6 +227,9 @@ impl Prefixes {
             sampled: total.sampled,
             keys: total.keys,
             bytes: total.bytes,
+            missed_bytes: Some(total.bytes.saturating_sub(total.estimated_bytes))
+                .filter(|missed| *missed > total.bytes / NOISE_SHARE)
+                .unwrap_or(0),
             missing: missing(node, |id| answered.contains(id)),
         }
     }
@@ -195,6 +238,14 @@ impl Prefixes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_key_counts_for_no_more_than_its_shard_has() {
+        let keys = [100, 100, 50_000].map(|bytes| SampledKey { db: 0, name: Vec::new(), bytes });
+        let weights =
+            [0, 52_000, 152_000, 9_000_000].map(|shard_bytes| weight_of_large(&keys, 10, 2_000, shard_bytes));
+        assert_eq!(weights, [1.0, 1.0, 3.0, 10.0]);
+    }
 
     #[test]
     fn names_are_split_at_their_separator_but_not_at_ids() {
