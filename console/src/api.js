@@ -5,6 +5,9 @@
 /** The stored half of the session's secret. The other half is a cookie. */
 const TOKEN = "ringfort-token";
 
+/** The event on `window` after a request was refused for want of a login. */
+export const UNAUTHORIZED_EVENT = "ringfort-unauthorized";
+
 /** A node that hangs is reported after this long. Commands may take longer. */
 const GET_TIMEOUT_MS = 10_000;
 const POST_TIMEOUT_MS = 30_000;
@@ -45,6 +48,7 @@ async function request(method, path, body, signal) {
   });
   const answer = await response.json().catch(() => undefined);
   if (response.ok && answer) return answer;
+  if (response.status === 401 && path !== "session") dispatchEvent(new Event(UNAUTHORIZED_EVENT));
   const other =
     response.status === 404 ? "The console is turned off on this node." : "The node has sent no valid answer.";
   throw new ApiError(response.status, answer?.error ?? other);

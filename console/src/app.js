@@ -1,6 +1,6 @@
 // The frame of the console: navigation, the live state of the cluster, and the current view.
 
-import { useEffect, useState } from "../vendor/hooks.js";
+import { useEffect, useRef, useState } from "../vendor/hooks.js";
 import { render } from "../vendor/preact.js";
 import { ActionsView } from "./actions/view.js";
 import { get } from "./api.js";
@@ -8,7 +8,7 @@ import { show } from "./bytes.js";
 import { ChartsView } from "./charts/view.js";
 import { ClusterView } from "./cluster/view.js";
 import { assignColors, sorted } from "./colors.js";
-import { useLoad } from "./hooks.js";
+import { interval, membership, useLoad } from "./hooks.js";
 import { HotView } from "./hot/view.js";
 import { html } from "./html.js";
 import { KeysView } from "./keys/view.js";
@@ -18,14 +18,14 @@ import { TerminalView } from "./terminal/view.js";
 import { ThemeButton } from "./theme.js";
 import { Empty, when } from "./widgets.js";
 
-/** @import { Cluster, ClusterEvent, Loaded } from "./types.js" */
+/** @import { Cluster, ClusterEvent, Figures, Loaded } from "./types.js" */
 
 const VIEWS = [
   { name: "cluster", title: "Cluster", View: ClusterView, needsCluster: true },
   { name: "charts", title: "Charts", View: ChartsView, needsCluster: true },
   { name: "hot", title: "Hot spots", View: HotView, needsCluster: true },
   { name: "keys", title: "Keys", View: KeysView, needsCluster: false },
-  { name: "cli", title: "Command line", View: TerminalView, needsCluster: false },
+  { name: "cli", title: "Command line" },
   { name: "actions", title: "Actions", View: ActionsView, needsCluster: true },
 ];
 
@@ -60,6 +60,24 @@ function useEvents(cluster) {
   );
 }
 
+/** @param {Cluster | undefined} cluster */
+function useFigures(cluster) {
+  return useLoad((signal) => get("figures", signal), {
+    every: cluster && interval(cluster, 2_000),
+    refresh: cluster && membership(cluster),
+  });
+}
+
+/**
+ * The health of the topology, or else what the figures warn of.
+ * @param {Cluster} cluster
+ * @param {Figures | undefined} figures
+ * @returns {Cluster}
+ */
+function withWarning(cluster, figures) {
+  return cluster.health.level === "ok" && figures?.warning ? { ...cluster, health: figures.warning } : cluster;
+}
+
 /** @param {{ cluster: Cluster }} props */
 function Disconnected({ cluster }) {
   const others = sorted(cluster.nodes).filter((node) => node.id !== cluster.asked && node.state !== "dead");
@@ -76,11 +94,14 @@ function Disconnected({ cluster }) {
 function Console({ onLogin }) {
   const { view, params } = useRoute();
   const loaded = useCluster();
-  const cluster = loaded.data;
+  const figures = useFigures(loaded.data);
+  const cluster = loaded.data && withWarning(loaded.data, figures.data);
   const events = useEvents(cluster);
   const current = VIEWS.find(({ name }) => name === view);
   const isLost = loaded.error?.status === 0;
-  const health = cluster?.health;
+  const health = loaded.error ? undefined : cluster?.health;
+  const hasTerminal = useRef(false);
+  hasTerminal.current ||= view === "cli";
   const level = isLost ? "critical" : health?.level;
   const status = isLost
     ? "Disconnected"
@@ -89,13 +110,13 @@ function Console({ onLogin }) {
     document.title = [level !== "ok" && status, current?.title, "Ringfort"].filter(Boolean).join(" · ");
   }, [current, status]);
 
-  const content = () => html`<${current?.View} cluster=${cluster} events=${events} params=${params} />`;
+  const content = () => html`<${current?.View} ...${{ cluster, events, figures, params }} />`;
   const asked = cluster?.nodes.find((node) => node.id === cluster.asked);
   return html`
     <header class="top">
       <a class="brand" href=${link("cluster")}><img src="assets/icon.svg" alt="" />Ringfort</a>
       <nav aria-label="Views">
-        ${VIEWS.map(({ name, title }) => html`<a href=${link(name)} aria-current=${name === view && "page"}>${title}</a>`)}
+        ${VIEWS.map(({ name, title }) => html`<a href=${link(name)} aria-current=${name === view && "page"}><span>${title}</span></a>`)}
       </nav>
       <div class="tools">
         ${status && html`<a class="badge ${level}" href=${link("cluster")}>${status}</a>`}
@@ -108,7 +129,8 @@ function Console({ onLogin }) {
       ${isLost && cluster && html`<${Disconnected} cluster=${cluster} />`}
       ${!isLost && view !== "cluster" && health?.level === "critical" && html`<p class="message critical" role="alert">${show(health.text)}</p>`}
       ${!current && html`<${Empty}>There is no such view. <a href=${link("cluster")}>Show the cluster</a><//>`}
-      ${current && (current.needsCluster ? when(loaded, content) : content())}
+      ${current?.View && (current.needsCluster ? when(loaded, content) : content())}
+      ${hasTerminal.current && html`<${TerminalView} key="cli" isShown=${view === "cli"} />`}
     </main>
     <footer class="bottom note">
       ${cluster && asked && `Ringfort ${cluster.release}, served by ${show(asked.address)} · `}

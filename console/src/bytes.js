@@ -75,3 +75,34 @@ export function hexDump(array, offset) {
   }
   return lines.join("\n");
 }
+
+/**
+ * A key name. Its backslashes are doubled where they could be taken for escapes.
+ * @param {Bulk} name
+ */
+export function showName(name) {
+  return show(typeof name === "string" && /\\[\\nrtx]/.test(name) ? name.replaceAll("\\", "\\\\") : name) || '""';
+}
+
+/**
+ * The bytes that a text with escapes stands for.
+ * @param {string} text
+ */
+export function unescaped(text) {
+  /** @param {string} part */
+  const bytesOf = (part) => {
+    if (/^\\x..$/.test(part)) return [Number.parseInt(part.slice(2), 16)];
+    const named = Object.keys(NAMED).find((character) => NAMED[character] === part);
+    return Array.from(toArray(named ?? part.replace(/^\\(?=.)/, "")));
+  };
+  return Uint8Array.from(text.split(/(\\x[\da-fA-F]{2}|\\.)/u).flatMap(bytesOf));
+}
+
+/**
+ * @param {Uint8Array} array
+ * @returns {Bytes}
+ */
+export function fromArray(array) {
+  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(array);
+  return text.includes("\ufffd") ? { hex: Array.from(array, hexOf).join("") } : text;
+}

@@ -1,7 +1,7 @@
 // Hooks that fetch data. They stop while the tab is hidden, so a forgotten console costs nothing.
 
 import { useEffect, useRef, useState } from "../vendor/hooks.js";
-import { ApiError, get } from "./api.js";
+import { ApiError } from "./api.js";
 
 /** @import { Cluster, Loaded } from "./types.js" */
 
@@ -71,9 +71,4 @@ export function interval(cluster, ms) {
  */
 export function membership(cluster) {
   return cluster.nodes.map((node) => node.id + node.state).join();
-}
-
-/** @param {Cluster} cluster */
-export function useFigures(cluster) {
-  return useLoad((signal) => get("figures", signal), { every: interval(cluster, 2_000), refresh: membership(cluster) });
 }

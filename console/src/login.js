@@ -1,7 +1,7 @@
 // The login dialog, and the user in the header.
 
 import { useEffect, useState } from "../vendor/hooks.js";
-import { ApiError, get, logIn, logOut } from "./api.js";
+import { ApiError, get, logIn, logOut, UNAUTHORIZED_EVENT } from "./api.js";
 import { show } from "./bytes.js";
 import { useLoad } from "./hooks.js";
 import { html } from "./html.js";
@@ -30,18 +30,18 @@ function LoginDialog({ onDone, onClose }) {
 /** @param {{ onChange: () => void }} props */
 export function Account({ onChange }) {
   const [isOpen, setOpen] = useState(false);
-  const session = useLoad((signal) => get("session", signal), { every: 30_000, refresh: isOpen }).data;
+  const [refusals, setRefusals] = useState(0);
+  const session = useLoad((signal) => get("session", signal), { every: 30_000, refresh: refusals }).data;
   useEffect(() => {
-    const open = () => setOpen(true);
-    addEventListener(LOGIN_EVENT, open);
-    return () => removeEventListener(LOGIN_EVENT, open);
+    const listening = new AbortController();
+    addEventListener(LOGIN_EVENT, () => setOpen(true), listening);
+    addEventListener(UNAUTHORIZED_EVENT, () => setRefusals((before) => before + 1), listening);
+    return () => listening.abort();
   }, []);
+  const user = session?.has_ended ? "login has ended" : session?.user;
   return html`
-    ${session?.user && html`<span class="note user" title="The ACL user of this console">${show(session.user, 40)}</span>`}
-    ${
-      session?.has_session
-        ? html`<button type="button" onClick=${() => logOut().then(onChange, onChange)}>Log out</button>`
-        : html`<button type="button" onClick=${() => setOpen(true)}>${session?.user ? "Switch user" : "Log in"}</button>`
-    }
+    ${user && html`<span class="note user" title="The ACL user of this console">${show(user, 40)}</span>`}
+    ${!session?.has_session && html`<button type="button" onClick=${() => setOpen(true)}>${session?.user ? "Switch user" : "Log in"}</button>`}
+    ${(session?.has_session || session?.has_ended) && html`<button type="button" onClick=${() => logOut().then(onChange, onChange)}>Log out</button>`}
     ${isOpen && html`<${LoginDialog} onDone=${onChange} onClose=${() => setOpen(false)} />`}`;
 }

@@ -24,6 +24,7 @@ export type Reply =
 export interface Session {
   user: string | null;
   has_session: boolean;
+  has_ended: boolean;
 }
 
 export interface Node {
@@ -82,6 +83,7 @@ export interface NodeFigures {
 
 export interface Figures {
   nodes: NodeFigures[];
+  warning: Cluster["health"] | null;
   missing: Missing[];
 }
 
@@ -159,6 +161,7 @@ export interface Setting {
   default: string;
   scope: "node" | "cluster";
   can_change: boolean;
+  is_secret: boolean;
 }
 
 /** The answer of each path to GET. */
@@ -195,5 +198,6 @@ export interface Loaded<T> {
 export interface ViewProps {
   cluster: Cluster;
   events: Loaded<ClusterEvent[]>;
+  figures: Loaded<Figures>;
   params: URLSearchParams;
 }

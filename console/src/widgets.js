@@ -1,7 +1,7 @@
 // Small components that several views use.
 
 import { useEffect, useId, useRef } from "../vendor/hooks.js";
-import { show } from "./bytes.js";
+import { show, showName } from "./bytes.js";
 import { colorOf } from "./colors.js";
 import { percent } from "./format.js";
 import { html } from "./html.js";
@@ -35,7 +35,7 @@ export function Empty({ children }) {
 export function Failure({ error }) {
   if (error.status === 401) {
     return html`<${Empty}>
-      <p>This needs a login.</p>
+      <p>${error.message}</p>
       <button type="button" class="primary" onClick=${() => dispatchEvent(new Event(LOGIN_EVENT))}>Log in</button>
     <//>`;
   }
@@ -104,7 +104,7 @@ export function NodeName({ node }) {
 export function KeyLink({ name: { db, key, key_hex } }) {
   if (key === null) return html`<span class="note">a key that you may not read</span>`;
   const address = link("keys", { db: db || undefined, ...(key_hex ? { hex: key_hex } : { key }) });
-  return html`<a class="code" href=${address}>${show(key) || '""'}</a>${db > 0 && html` <span class="badge">db ${db}</span>`}`;
+  return html`<a class="code" href=${address}>${key_hex ? show(key) : showName(key)}</a>${db > 0 && html` <span class="badge">db ${db}</span>`}`;
 }
 
 /**

@@ -4,15 +4,29 @@
 //! the line feed. So no key name, node name or error of a server can send commands to the terminal. Text that could contain
 //! a line feed, and text that bypasses these macros, needs [`escape::line`](crate::log::escape::line).
 
+use std::io::{self, Write};
+
+use crate::{log::escape, runtime::tasks};
+
+/// Writes to the standard output, and ends the process if that fails. A reader that has gone, such as `head`, is not reported.
+pub(super) fn write(text: &str) {
+    if let Err(error) = io::stdout().write_all(escape::lines(text).as_bytes()) {
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            std::eprintln!("ringfort: the output cannot be written: {error}");
+        }
+        tasks::exit(1);
+    }
+}
+
 macro_rules! print {
     ($($argument:tt)+) => {
-        std::print!("{}", $crate::log::escape::lines(&format!($($argument)+)))
+        $crate::cli::output::write(&format!($($argument)+))
     };
 }
 
 macro_rules! println {
     ($($argument:tt)+) => {
-        std::println!("{}", $crate::log::escape::lines(&format!($($argument)+)))
+        $crate::cli::output::write(&(format!($($argument)+) + "\n"))
     };
 }
 

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::control::status::Status;
+use crate::control::{inspect::figures::Figures, status::Status};
 
 /// How urgent a [`Summary`] is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -10,7 +10,7 @@ use crate::control::status::Status;
 pub enum Level {
     /// All keys are served and replicated.
     Ok,
-    /// All keys are served, but something needs attention.
+    /// All shards are served, but something needs attention.
     Warning,
     /// Some requests fail.
     Critical,
@@ -32,6 +32,21 @@ impl From<&Status> for Summary {
             .or_else(|| Some((Level::Warning, warning(status)?)))
             .unwrap_or_else(|| (Level::Ok, healthy(status)));
         Self { level, text: text + "." }
+    }
+}
+
+impl Summary {
+    /// A warning that takes the place of [`Level::Ok`], for a fault that the topology does not show.
+    pub fn of_figures(figures: &Figures) -> Option<Self> {
+        let writes = match figures.nodes.iter().map(|node| node.refused_writes).sum() {
+            0u64 => return None,
+            1 => "1 write was".into(),
+            many => format!("{many} writes were"),
+        };
+        Some(Self {
+            level: Level::Warning,
+            text: format!("{writes} refused for lack of memory in the last five minutes."),
+        })
     }
 }
 
@@ -77,9 +92,14 @@ fn healthy(status: &Status) -> String {
         2 => "Both nodes are up".into(),
         count => format!("All {count} nodes are up"),
     };
+    let shards = if status.shards == 1 {
+        "the only shard is".into()
+    } else {
+        format!("all {} shards are", status.shards)
+    };
     match (status.moves_left, status.nodes.iter().any(|node| node.replica_of > 0)) {
-        (0, true) => format!("{nodes}, and all {} shards are served and replicated", status.shards),
-        (0, false) => format!("{nodes}, and all {} shards are served, without replicas", status.shards),
+        (0, true) => format!("{nodes}, and {shards} served and replicated"),
+        (0, false) => format!("{nodes}, and {shards} served, without replicas"),
         (moves, _) => format!("{nodes} and all keys are served, while shards move ({moves} steps left)"),
     }
 }

@@ -40,12 +40,19 @@ def page(browser):
 def shared():
     """Three nodes in three zones, one of which is named like markup."""
     limit = ["--maxmemory", "400mb", "--maxmemory-policy", "allkeys-lru"]
-    with Cluster(0, arguments=["--lease-ms", "5000", *limit]) as cluster:
+    with Cluster(0, arguments=["--lease-ms", "5000", "--balance-by-load", "no", *limit]) as cluster:
         for zone in ("north", "south", MARKUP):
             node = cluster.new()
             node.arguments += ["--zone", zone]
             cluster.start(node)
         cluster.until_settled(3)
+        yield cluster
+
+
+@pytest.fixture
+def cluster():
+    """Three nodes for one test. The browser takes much CPU time, which must not cause a failover."""
+    with Cluster(arguments=["--lease-ms", "2000"]) as cluster:
         yield cluster
 
 
@@ -253,10 +260,11 @@ def test_the_command_line_completes_remembers_and_keeps_its_state(page, node, cl
     expect(page.locator(".help")).to_contain_text("counters")
 
     for typed, reply in [
-        ("SELECT 2", "OK"),
+        (r'SELECT "\x32"', "OK"),
         (rf'HSET h "{MARKUP}" "a b\xff"', "(integer) 1"),
         ("HGETALL h", rf'1# "{MARKUP}" => "a b\xff"'),
-        ("MULTI", "OK"),
+        ('"multi"', "OK"),
+        ("GET 'n", "(error) The command has unbalanced quotes."),
         ("INCRBY n 9007199254740993", "QUEUED"),
         ("EXEC", "1) (integer) 9007199254740993"),
         ("SUBSCRIBE news", "(error) SUBSCRIBE needs a lasting connection. Use a Redis client for it."),
@@ -270,6 +278,57 @@ def test_the_command_line_completes_remembers_and_keeps_its_state(page, node, cl
     expect(line).to_be_focused()
     page.keyboard.press("ArrowUp")
     expect(line).to_have_value("SUBSCRIBE news")
+
+
+def test_the_command_line_changes_only_what_was_meant(page, node, client):
+    client.pipeline([("SET", "kept", 1), ("SELECT", 3), ("MSET", "a", 1, "b", 2), ("SELECT", 0)])
+    page.goto(url(node, "cli"))
+    for typed in ("MULTI", "SELECT 3", "EXEC"):
+        run(page, typed)
+    page.get_by_role("link", name="Keys").click()
+    expect(card(page, "Keys")).to_contain_text("kept")
+    page.go_back()
+
+    paste = """(input, text) => {
+        const clipboardData = new DataTransfer();
+        clipboardData.setData("text", text);
+        input.dispatchEvent(new ClipboardEvent("paste", {clipboardData, cancelable: true}));
+    }"""
+    page.get_by_label("Command", exact=True).evaluate(paste, "DEL a\r\nGET b\n")
+    confirm(page, "Run")
+    expect(page.locator(".entry pre").last).to_have_text('"2"')
+    page.get_by_role("combobox").fill("'flushdb'")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("The selected database is db 3.")
+    confirm(page, "Run")
+    expect(page.locator(".entry pre").last).to_have_text("OK")
+    assert client.pipeline([("DBSIZE",), ("SELECT", 3), ("DBSIZE",)]) == [1, "OK", 0]
+
+
+def test_odd_keys_are_told_apart_found_and_followed(page, node, client):
+    client("MSET", "a\nb", 1, r"a\nb", 2)
+    client("XADD", "log", "1-1", *range(30_000))
+    client("XADD", "log", "2-1", "last", "entry")
+    page.goto(url(node, r"keys?db=-1&match=a\nb"))
+    expect(card(page, "Keys").get_by_role("link")).to_have_text([r"a\\nb", r"a\nb"])
+    page.goto(url(node, "keys?key=log"))
+    detail = card(page, "Selected key")
+    press(detail, "Next")
+    expect(detail).to_contain_text("2-1last entry")
+    client("SET", "brief", 1, "PX", 1_500)
+    page.goto(url(node, "keys?key=brief"))
+    expect(detail).to_contain_text("This key does not exist.")
+
+
+def test_refused_writes_show_in_the_health(page):
+    with Cluster(1, arguments=["--maxmemory", "10mb", "--shards", "1"]) as cluster:
+        page.goto(url(cluster.nodes[0]))
+        health = page.locator(".health")
+        expect(health).to_have_text("The only node is up, and the only shard is served, without replicas.")
+        with cluster.nodes[0].connect() as client:
+            while isinstance(client("RPUSH", "queue", "x" * 100_000), int):
+                pass
+        expect(health).to_have_text("1 write was refused for lack of memory in the last five minutes.")
 
 
 def test_a_setting_is_changed_and_a_snapshot_is_saved(page, shared, node, client):
@@ -344,6 +403,11 @@ def test_the_page_follows_a_join_a_failover_and_the_loss_of_the_majority(page, c
     expect(health).to_contain_text(re.compile("cannot reach a majority.*That state is .* old"))
     expect(card(page, "Nodes").get_by_role("row").filter(has_text=first.name)).to_contain_text("MB")
 
+    page.goto(url(first, "actions"))
+    press(page, "Save…")
+    expect(page.get_by_role("dialog")).to_contain_text("may lack keys that the last one has")
+    page.goto(url(first, "cluster"))
+
     first.kill()
     expect(page.get_by_role("alert").first).to_contain_text("This node does not answer")
     cluster.start(first, second, third, fourth)
@@ -380,7 +444,7 @@ def test_a_user_has_exactly_its_own_rights(page):
             press(page, f"Drain {node.name}")
             confirm(page, "Drain")
             expect(dialog).to_contain_text("NOPERM")
-            confirm(page, "Cancel")
+            confirm(page, "Close")
             assert client("DBSIZE") == 2 and cluster.seen(node, node)["state"] == "alive"
 
             page.goto(url(node, "keys?key=mine:1"))

@@ -97,6 +97,7 @@ def test_bad_requests_get_a_reason_and_run_nothing(node):
         (post({"command": write}), 400, "expected `db` or `commands`"),
         (post({"commands": [write, "GET 'k"]}), 400, "unbalanced quotes"),
         (post({"commands": [write, "MONITOR"]}), 400, "lasting connection"),
+        (post({"commands": [write, "BLPOP k 0"]}), 400, "waits for data"),
         (post({"commands": [write] * 1_001}), 400, "at most 1000"),
         (post({"commands": [write], "db": 16}), 400, "out of range"),
         (post(b"", **{"Content-Length": "2000000"}), 413, "at most 1048576 bytes"),
@@ -135,6 +136,8 @@ def test_each_route_needs_the_rights_of_its_command(node):
     pong, refused = run(node, "PING", "GET mine:1", **ann).json["replies"]
     assert pong == {"status": "PONG"} and refused["error"].startswith("NOPERM")
 
+    assert "secret" not in [setting["value"] for setting in get(node, "settings", **admin).json["settings"]]
+
     run(node, "CONFIG SET admin-auth reads", **admin)
     assert [statuses(MONITORING, **headers) for headers in ({}, ann, admin)] == [{401}, {403}, {200}]
     run(node, "ACL SETUSER ann ~mine:* +ringfort", **admin)
@@ -143,28 +146,29 @@ def test_each_route_needs_the_rights_of_its_command(node):
 
 
 def test_a_session_needs_its_cookie_and_its_token_and_ends_with_its_user(node):
-    admin = basic("", "secret")
-    run(node, "ACL SETUSER ann on >hers +acl|whoami", "CONFIG SET requirepass secret")
+    """The user `default` needs no password, and an ended session must not fall back to it."""
     for ending in ("ACL SETUSER ann off", "ACL SETUSER ann resetpass >new", "ACL DELUSER ann", None):
-        run(node, "ACL SETUSER ann on >hers +acl|whoami", **admin)
+        run(node, "ACL SETUSER ann on >hers +acl|whoami")
         login = request(node, "POST", "/api/v1/session", {"user": "ann", "password": "hers"})
         cookie, *attributes = login.headers["Set-Cookie"].split("; ")
         assert {"HttpOnly", "SameSite=Strict"} <= set(attributes)
         session = {"Cookie": f"other={'x' * 10_000}; {cookie}", "X-Ringfort-Session": login.json["token"]}
         assert run(node, "ACL WHOAMI", **session).json["replies"] == ["ann"]
-        assert [run(node, "ACL WHOAMI", **{name: session[name]}).status for name in session] == [401, 401]
-        run(node, ending, **admin) if ending else request(node, "DELETE", "/api/v1/session", headers=session)
+        halves = [run(node, "ACL WHOAMI", **{name: session[name]}).json for name in session]
+        assert [half.get("replies") for half in halves] == [["default"], None]
+        run(node, ending) if ending else request(node, "DELETE", "/api/v1/session", headers=session)
         assert run(node, "ACL WHOAMI", **session).status == 401, ending
 
 
 def test_waiting_commands_and_full_client_lists_leave_the_views_and_health_checks_alone(node):
     with node.connect() as client, concurrent.futures.ThreadPoolExecutor(64) as pool:
-        waiting = [pool.submit(run, node, "BLPOP queue 0") for _ in range(64)]
-        while client("CLIENT", "LIST").count(b"cmd=blpop") < 64:
+        assert client("CLIENT", "PAUSE", PATIENCE * 1_000, "WRITE") == "OK"
+        waiting = [pool.submit(run, node, "INCR counter") for _ in range(64)]
+        while b"blocked_clients:64" not in client("INFO", "clients"):
             assert not any(request.done() for request in waiting)
         assert request(node, "GET", "/healthz").status == 200
-        assert (get(node, "cluster").status, client("RPUSH", "queue", *range(64))) == (503, 64)
-        assert len({request.result().json["replies"][0][1] for request in waiting}) == 64
+        assert (get(node, "cluster").status, client("CLIENT", "UNPAUSE")) == (503, "OK")
+        assert len({request.result().json["replies"][0] for request in waiting}) == 64
 
         assert client("CONFIG", "SET", "maxclients", 1) == "OK"
         refused = run(node, "PING")
@@ -239,9 +243,13 @@ def test_top_prints_the_cluster_once_where_there_is_no_terminal(empty):
     assert done.returncode == 0, done.stderr
     for text in ["All 3 nodes are up", "leader", r"hot\u001b[2J", "page:", *(n.name for n in empty.cluster.nodes)]:
         assert text in done.stdout, done.stdout
+    with open("/dev/full", "w") as full:
+        done = subprocess.run(done.args, stdout=full, stderr=subprocess.PIPE, text=True, timeout=PATIENCE)
+    assert (done.returncode, done.stderr[:38]) == (1, "ringfort: the output cannot be written")
 
 
-def test_top_goes_on_with_another_node_and_restores_the_terminal(cluster):
+@pytest.mark.parametrize("ending", ["key", "signal"])
+def test_top_goes_on_with_another_node_and_restores_the_terminal(cluster, ending):
     first = cluster.nodes[0]
     controller, terminal = pty.openpty()
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", 30, 100, 0, 0))
@@ -261,6 +269,6 @@ def test_top_goes_on_with_another_node_and_restores_the_terminal(cluster):
         cluster.until("it shows the cluster", lambda: shows(b"replicated."))
         first.kill()
         cluster.until("it shows the failure", lambda: shows(b"WARNING"))
-        os.write(controller, b"q")
+        os.write(controller, b"q") if ending == "key" else top.terminate()
         cluster.until("it ends", lambda: shows(b"") and top.poll() == 0)
         assert termios.tcgetattr(terminal) == before

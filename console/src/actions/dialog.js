@@ -2,7 +2,7 @@
 
 import { useRef, useState } from "../../vendor/hooks.js";
 import { ApiError, call } from "../api.js";
-import { quoted, show } from "../bytes.js";
+import { quoted, show, showLines } from "../bytes.js";
 import { html } from "../html.js";
 import { Failure, Modal } from "../widgets.js";
 
@@ -21,6 +21,7 @@ import { Failure, Modal } from "../widgets.js";
  * @property {string} verb
  * @property {Command} command
  * @property {string[]} effects What it will do.
+ * @property {Command} [shownCommand] Takes the place of a command that contains a secret.
  * @property {number} [db]
  * @property {boolean} [isDangerous]
  * @property {string} [warning]
@@ -29,7 +30,7 @@ import { Failure, Modal } from "../widgets.js";
 
 /** @param {Command} command */
 function commandLine(command) {
-  if (typeof command === "string") return show(command);
+  if (typeof command === "string") return showLines(command);
   return command
     .map((arg) =>
       typeof arg === "number" || (typeof arg === "string" && /^[\w.:-]{1,300}$/.test(arg)) ? arg : quoted(arg),
@@ -78,23 +79,18 @@ export function ActionDialog({
     }
   };
   const { after, error, isSending } = state;
-  const progress =
-    after !== undefined &&
-    cluster &&
-    action.progress?.(
-      cluster,
-      events.filter((event) => event.number > after),
-    );
+  const newer = events.filter((event) => event.number > (after ?? 0));
+  const progress = after !== undefined && cluster && action.progress?.(cluster, newer);
   return html`<${Modal} title=${action.title} onClose=${onClose}>
     <div class="stack">
       <ul class="effects">${action.effects.map((effect) => html`<li>${effect}</li>`)}</ul>
       ${action.warning && html`<p class="message warning">${action.warning}</p>`}
-      <code>${commandLine(action.command)}</code>
+      <code>${commandLine(action.shownCommand ?? action.command)}</code>
       ${error && html`<${Failure} error=${error} />`}
-      ${isSending && html`<progress aria-label="Progress"></progress>`}
+      ${isSending && html`<${ProgressView} progress=${{ left: 1, text: "The command is sent." }} />`}
       ${progress && html`<${ProgressView} progress=${progress} />`}
       <footer>
-        <button type="button" autofocus onClick=${onClose}>${after === undefined ? "Cancel" : "Close"}</button>
+        <button type="button" autofocus onClick=${onClose}>${after === undefined && !isSending && !error ? "Cancel" : "Close"}</button>
         ${after === undefined && html`<button type="button" class="primary ${action.isDangerous ? "danger" : ""}" disabled=${isSending} onClick=${start}>${action.verb}</button>`}
       </footer>
     </div>

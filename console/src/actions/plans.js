@@ -3,7 +3,7 @@
 import { show } from "../bytes.js";
 import { count, plural, sentence, size, sum } from "../format.js";
 
-/** @import { Cluster, Node, NodeFigures, Paths, Setting } from "../types.js" */
+/** @import { Cluster, ClusterEvent, Node, NodeFigures, Paths, Setting } from "../types.js" */
 /** @import { Action, Progress } from "./dialog.js" */
 
 /** @type {(cluster: Cluster, id: string) => Node | undefined} */
@@ -28,6 +28,7 @@ const moving = ({ moves_left: left }, done) => ({ left, text: left ? `${plural(l
 
 /** @type {(cluster: Cluster, node: Node, figures: NodeFigures[]) => Action} */
 export function drain(cluster, node, figures) {
+  let hasStarted = false;
   const heirs = heirsOf(cluster, node);
   const used = figures.find(({ id }) => id === node.id)?.used_bytes;
   const others = figures.filter(({ id }) => heirs.some((heir) => heir.id === id));
@@ -56,6 +57,8 @@ export function drain(cluster, node, figures) {
     progress: (now) => {
       const current = find(now, node.id);
       const left = current ? heldBy(now, current) : 0;
+      if (current?.state === "alive" && hasStarted) return { left: 0, hasFailed: true, text: "The drain was undone." };
+      hasStarted ||= current?.state === "draining";
       if (current?.state === "dead") return { left: 0, hasFailed: true, text: "The node has gone down." };
       return { left, text: left ? `${plural(left, "step")} left.` : "The node is drained, and can be removed." };
     },
@@ -117,23 +120,24 @@ export function rebalance({ reasons, moves }) {
   };
 }
 
-/** @type {(figures: NodeFigures[]) => Action} */
-export function save(figures) {
+/** @type {(cluster: Cluster, figures: NodeFigures[], events: ClusterEvent[]) => Action} */
+export function save(cluster, figures, events) {
+  const keys = sum(figures, (node) => node.keys);
+  const isOutage = cluster.health.level === "critical";
+  const hasLostData = events.findLast(({ kind }) => kind === "snapshot" || kind === "data-lost")?.kind === "data-lost";
+  const danger = isOutage
+    ? "Not all shards are served"
+    : hasLostData && "Shards have lost data since the last snapshot";
   return {
     title: "Save a snapshot?",
     verb: "Save",
+    isDangerous: Boolean(danger),
     command: ["BGSAVE"],
     effects: [
-      `Each node writes the shards that it serves to its data directory${
-        figures.length
-          ? `: ${plural(
-              sum(figures, (node) => node.keys),
-              "key",
-            )} in all`
-          : ""
-      }.`,
+      `Each node writes the shards that it serves to its data directory${isOutage ? "" : `: ${plural(keys, "key")} in all`}.`,
       "Clients are served meanwhile. The new snapshot replaces the last one.",
     ],
+    warning: danger ? `${danger}. The new snapshot may lack keys that the last one has.` : "",
     progress: (_now, events) => {
       const end = events.find(({ kind }) => kind === "snapshot" || kind === "snapshot-failed");
       return end
@@ -143,23 +147,43 @@ export function save(figures) {
   };
 }
 
-/** @type {(cluster: Cluster, setting: Setting, value: string) => Action} */
-export function change(cluster, { name, scope, value: old }, value) {
+/** @param {string} text A size as in `maxmemory`; NaN for anything else. */
+function bytesOf(text) {
+  const [, digits, unit, isBinary] = /^(\d+)([kmg]?)(b?)$/i.exec(text.trim()) ?? [];
+  return Number(digits) * (isBinary ? 1024 : 1000) ** (unit ? "kmg".indexOf(unit.toLowerCase()) + 1 : 0);
+}
+
+/** @type {(name: string, value: string, figures: NodeFigures[]) => string} */
+function riskOf(name, value, figures) {
+  if (/^(console|requirepass|protected-mode|admin-auth)/.test(name))
+    return "This can lock you or others out of the console.";
+  const used = Math.max(0, ...figures.map((node) => node.used_bytes));
+  const isTooSmall = name === "maxmemory" && bytesOf(value) > 0 && bytesOf(value) < used;
+  return isTooSmall
+    ? `That is ${size(bytesOf(value))}, and a node uses ${size(used)}. Keys are evicted at once, or writes are refused.`
+    : "";
+}
+
+/** @type {(cluster: Cluster, figures: NodeFigures[], setting: Setting, value: string) => Action} */
+export function change(cluster, figures, { name, scope, value: old, is_secret: isSecret }, value) {
   const own = show(find(cluster, cluster.asked)?.address ?? "this node");
   const shown = (/** @type {string} */ text) => (text ? show(text) : "nothing");
   return {
     title: `Change ${name}?`,
     verb: "Change",
     command: ["CONFIG", "SET", name, value],
+    shownCommand: isSecret && value ? `CONFIG SET ${name} ********` : undefined,
     effects: [
-      `It changes from ${shown(old)} to ${shown(value)}, at once.`,
+      isSecret
+        ? `It is ${value ? "replaced" : "removed"} at once.`
+        : `It changes from ${shown(old)} to ${shown(value)}, at once.`,
       name === "maxmemory"
         ? `The change applies to ${own}, and to every node that has no limit of its own.`
         : scope === "cluster"
           ? "The change applies to all nodes, and outlasts restarts."
           : `The change applies only to ${own}.`,
     ],
-    warning: name.startsWith("console") ? "This can lock you out of the console. A Redis client can undo it." : "",
+    warning: riskOf(name, value, figures),
     progress: (now) =>
       name === "replicas" ? moving(now, "The setting is changed.") : { left: 0, text: "The setting is changed." },
   };

@@ -49,7 +49,7 @@ export function Settings({ refresh, onChange }) {
       edited &&
       html`<${Modal} title=${edited.name} onClose=${() => setEdited(null)}>
         <form class="stack" onSubmit=${submit}>
-          <label>New value <input name="value" class="code" defaultValue=${edited.value} autocomplete="off" autocapitalize="off" /></label>
+          <label>New value <input name="value" class="code" type=${edited.is_secret ? "password" : "text"} defaultValue=${edited.is_secret ? "" : edited.value} autocomplete="off" autocapitalize="off" /></label>
           <p class="note">Default: ${show(edited.default) || "none"}</p>
           <footer>
             <button type="button" onClick=${() => setEdited(null)}>Cancel</button>

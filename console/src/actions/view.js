@@ -6,7 +6,6 @@ import { show } from "../bytes.js";
 import { StateBadge } from "../cluster/nodes.js";
 import { sorted } from "../colors.js";
 import { clock, count, plural, sentence } from "../format.js";
-import { useFigures } from "../hooks.js";
 import { html } from "../html.js";
 import { Card, Failure, NodeName, Table } from "../widgets.js";
 import { ActionDialog } from "./dialog.js";
@@ -17,8 +16,8 @@ import { Settings } from "./settings.js";
 /** @import { Action } from "./dialog.js" */
 
 /** @param {ViewProps} props */
-export function ActionsView({ cluster, events }) {
-  const figures = useFigures(cluster).data?.nodes ?? [];
+export function ActionsView({ cluster, events, figures: loaded }) {
+  const figures = loaded.data?.nodes ?? [];
   const [action, setAction] = useState(/** @type {Action | null} */ (null));
   const [planError, setPlanError] = useState(/** @type {ApiError | null} */ (null));
   const [finished, setFinished] = useState(0);
@@ -51,6 +50,9 @@ export function ActionsView({ cluster, events }) {
     ];
   };
 
+  const placement = cluster.moves_left
+    ? `Shards are moving: ${plural(cluster.moves_left, "step")} left.`
+    : "Every shard is where it belongs.";
   const saved = events.data?.findLast(({ kind }) => kind.startsWith("snapshot"));
   return html`<div class="actions">
     <div class="column">
@@ -58,13 +60,13 @@ export function ActionsView({ cluster, events }) {
         <${Table} label="Nodes" columns=${[["Address", "fill"], ["Shards", "number wide"], ["Actions", "number"]]} rows=${sorted(cluster.nodes).map(row)} />
       <//>
       <${Card} title="Rebalance" tools=${html`<button type="button" onClick=${rebalance}>Rebalance…</button>`}
-        note=${cluster.moves_left ? `Shards are moving: ${plural(cluster.moves_left, "step")} left.` : "Every shard is where it belongs."}>
+        note=${cluster.without_majority_ms === null ? placement : "No shard can move without a majority."}>
         ${planError && html`<${Failure} error=${planError} />`}
       <//>
-      <${Card} title="Snapshot" tools=${html`<button type="button" onClick=${() => setAction(plans.save(figures))}>Save…</button>`}
+      <${Card} title="Snapshot" tools=${html`<button type="button" onClick=${() => setAction(plans.save(cluster, figures, events.data ?? []))}>Save…</button>`}
         note=${saved ? `${clock(saved.time_ms)}: ${sentence(show(saved.text))}.` : "Saves all keys to disk, for a restart of all nodes."} />
     </div>
-    <${Settings} refresh=${finished} onChange=${(/** @type {Setting} */ setting, /** @type {string} */ value) => setAction(plans.change(cluster, setting, value))} />
+    <${Settings} refresh=${finished} onChange=${(/** @type {Setting} */ setting, /** @type {string} */ value) => setAction(plans.change(cluster, figures, setting, value))} />
     ${action && html`<${ActionDialog} ...${{ action, cluster }} events=${events.data} onDone=${() => setFinished(finished + 1)} onClose=${() => setAction(null)} />`}
   </div>`;
 }

@@ -6,13 +6,13 @@ import { show } from "../bytes.js";
 import { Events } from "../cluster/notices.js";
 import { colorOf, PALETTE, sorted } from "../colors.js";
 import { compact, micros, percent, size, sum } from "../format.js";
-import { interval, useFigures, useLoad } from "../hooks.js";
+import { interval, useLoad } from "../hooks.js";
 import { html } from "../html.js";
 import { linkWith, navigate } from "../route.js";
 import { Card, Empty, MissingNodes, Segments, when } from "../widgets.js";
 import { Plot } from "./plot.js";
 
-/** @import { Cluster, History, Loaded, NodeFigures, Series, ViewProps } from "../types.js" */
+/** @import { History, Loaded, NodeFigures, Series, ViewProps } from "../types.js" */
 
 const POINTS_LIMIT = 720;
 const MINUTES = [5, 15, 60];
@@ -112,9 +112,8 @@ function MoreMemory({ nodes }) {
     format=${(/** @type {number} */ gain) => `+${percent(gain)}`} formatX=${(/** @type {number} */ factor) => size(factor * limit)} />`;
 }
 
-/** @param {{ cluster: Cluster, history: History, scope: string, minutes: number, events: ViewProps["events"] }} props */
-function Charts({ cluster, history, scope, minutes, events }) {
-  const figures = useFigures(cluster);
+/** @param {Omit<ViewProps, "params"> & { history: History, scope: string, minutes: number }} props */
+function Charts({ cluster, history, scope, minutes, events, figures }) {
   const since = (history.times_ms.at(-1) ?? 0) - minutes * 60_000;
   const first = history.times_ms.findIndex((time) => time > since);
   const x = useMemo(() => history.times_ms.slice(first).map((time) => time / 1_000), [history, first]);
@@ -154,7 +153,7 @@ function Charts({ cluster, history, scope, minutes, events }) {
 }
 
 /** @param {ViewProps} props */
-export function ChartsView({ cluster, events, params }) {
+export function ChartsView({ cluster, events, figures, params }) {
   const scope = params.get("node") ?? "";
   const minutes = MINUTES.find((known) => known === Number(params.get("minutes"))) ?? 60;
   const history = useLoad(
@@ -183,7 +182,7 @@ export function ChartsView({ cluster, events, params }) {
     </div>
     ${when(history, (data) =>
       data.times_ms.length
-        ? html`<${Charts} ...${{ cluster, scope, minutes, events }} history=${data} />`
+        ? html`<${Charts} ...${{ cluster, scope, minutes, events, figures }} history=${data} />`
         : html`<${MissingNodes} nodes=${data.missing} />
             <div class="card"><${Empty}>${isDown ? "This node is down, and so is its history." : "The first values arrive within ten seconds."}<//></div>`,
     )}`;

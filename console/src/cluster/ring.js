@@ -158,7 +158,7 @@ export function Ring({ cluster, byNode, focus }) {
         <${NodeName} node=${focused} />
         <span class="note">which also holds ${plural(focused.replica_of, "replica")}</span>`
     : html`<strong>${count(total)}</strong>
-        <span>shards on ${plural(cluster.nodes.filter((node) => node.primary_of + node.replica_of > 0 && node.state !== "dead").length, "node")}</span>
+        <span>${total === 1 ? "shard" : "shards"} on ${plural(cluster.nodes.filter((node) => node.primary_of + node.replica_of > 0 && node.state !== "dead").length, "node")}</span>
         <span class="note">${cluster.moves_left > 0 ? `${plural(cluster.moves_left, "step")} left to move` : "Each key belongs to one shard"}</span>`;
   return html`
     <div class="ring">

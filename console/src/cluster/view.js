@@ -4,7 +4,6 @@ import { useState } from "../../vendor/hooks.js";
 import { show } from "../bytes.js";
 import { PALETTE } from "../colors.js";
 import { compact, count, duration, percent, size, sum } from "../format.js";
-import { useFigures } from "../hooks.js";
 import { html } from "../html.js";
 import { link, linkWith } from "../route.js";
 import { Card, Segments } from "../widgets.js";
@@ -12,12 +11,12 @@ import { Nodes } from "./nodes.js";
 import { Doctor, Events } from "./notices.js";
 import { GAPS_LIMIT, Ring } from "./ring.js";
 
-/** @import { NodeFigures, ViewProps } from "../types.js" */
+/** @import { Figures, ViewProps } from "../types.js" */
 
 const MARKS = { ok: "M6 12.5l4 4 8-9", warning: "M12 6v7.5M12 17.5v.1", critical: "M7.5 7.5l9 9M16.5 7.5l-9 9" };
 
-/** @param {{ nodes: NodeFigures[] }} props */
-function Totals({ nodes }) {
+/** @param {{ figures?: Figures }} props */
+function Totals({ figures: { nodes, missing } = { nodes: [], missing: [], warning: null } }) {
   const hits = sum(nodes, (node) => node.hits_per_second);
   const reads = hits + sum(nodes, (node) => node.misses_per_second);
   const limit = sum(nodes, (node) => node.limit_bytes);
@@ -31,7 +30,7 @@ function Totals({ nodes }) {
   return html`<div class="totals">
     ${totals.map(
       ([title, value, rest]) => html`<a class="card" href=${link(title === "Keys" ? "keys" : "charts")}>
-        <span class="note">${title}</span>
+        <span class="note">${title}${missing.length > 0 && " (partial)"}</span>
         <strong>${nodes.length ? value : "–"}<small>${rest}</small></strong>
       </a>`,
     )}
@@ -39,8 +38,7 @@ function Totals({ nodes }) {
 }
 
 /** @param {ViewProps} props */
-export function ClusterView({ cluster, events, params }) {
-  const figures = useFigures(cluster);
+export function ClusterView({ cluster, events, figures, params }) {
   const [hovered, setHovered] = useState(/** @type {string | null} */ (null));
   const selected = params.get("node");
   const isCrowded = cluster.nodes.length > PALETTE.length || cluster.ring.length > GAPS_LIMIT;
@@ -58,7 +56,7 @@ export function ClusterView({ cluster, events, params }) {
         ${cluster.without_majority_ms !== null && html` <small>That state is ${duration(cluster.without_majority_ms)} old.</small>`}
       </span>
     </p>
-    <${Totals} nodes=${figures.data?.nodes ?? []} />
+    <${Totals} figures=${figures.data} />
     <div class="overview">
       <${Card} title="Ring" class="ring-card" tools=${html`<${Segments} label="Order of the shards" options=${orders} />`}>
         <${Ring} cluster=${cluster} byNode=${byNode} focus=${hovered ?? selected} />

@@ -61,7 +61,7 @@ export function BigKeys({ keys }) {
     ${scan.error && html`<${Failure} error=${scan.error} />`}
     ${
       rows?.length
-        ? html`<${Table} label="Big keys" rows=${rows} columns=${[["Key", "grow"], ["Type"], ["Length", "number wide"], ["Memory", "gauge"]]} />`
+        ? html`<${Table} label="Big keys" rows=${rows} columns=${[["Key", "grow"], ["Type"], ["Length", "number wide"], ["Size", "gauge"]]} />`
         : !isRunning &&
           !scan.error &&
           html`<${Empty}>${found ? "There are no keys." : "A scan visits every key, in short steps beside the clients."}<//>`

@@ -1,9 +1,9 @@
 // One key: its type, TTL, size, shard and nodes, its value, and the actions on it.
 
-import { useState } from "../../vendor/hooks.js";
+import { useEffect, useRef, useState } from "../../vendor/hooks.js";
 import { ActionDialog } from "../actions/dialog.js";
 import { checked, run, statusOf } from "../api.js";
-import { show } from "../bytes.js";
+import { showName } from "../bytes.js";
 import { SLOTS } from "../cluster/ring.js";
 import { duration, plural, size } from "../format.js";
 import { useLoad } from "../hooks.js";
@@ -14,6 +14,9 @@ import { TYPES, Value } from "./values.js";
 
 /** @import { Action } from "../actions/dialog.js" */
 /** @import { Bytes, Cluster, Reply } from "../types.js" */
+
+/** A key that expires within this time is loaded again then. */
+const EXPIRY_WATCH_MS = 86_400_000;
 
 /** @param {Reply} reply An error means that the user may not run the command, and is shown as a missing figure. */
 const numberOf = (reply) => (typeof reply === "number" ? reply : undefined);
@@ -56,6 +59,16 @@ export function KeyDetail({ name, db, cluster, onChange }) {
   const [asksForTtl, setAsksForTtl] = useState(false);
   const [action, setAction] = useState(/** @type {Action | null} */ (null));
   const loaded = useLoad((signal) => describe(name, db, signal), { refresh: loads });
+  const section = useRef(/** @type {HTMLElement | null} */ (null));
+  useEffect(() => {
+    // The link or the button that had the focus may be hidden or disabled by now.
+    const focused = document.activeElement;
+    if (focused === document.body || focused?.matches(":disabled") || !focused?.checkVisibility())
+      section.current?.focus();
+    const ttl = loaded.data?.ttl ?? -1;
+    const expiry = ttl >= 0 && ttl < EXPIRY_WATCH_MS ? setTimeout(() => setLoads(loads + 1), ttl + 1_000) : undefined;
+    return () => clearTimeout(expiry);
+  }, [loaded.data]);
   const done = () => {
     setAction(null);
     setLoads(loads + 1);
@@ -68,7 +81,7 @@ export function KeyDetail({ name, db, cluster, onChange }) {
       isDangerous: true,
       command: ["UNLINK", name],
       db,
-      effects: ["The key and its value are removed from all nodes. This cannot be undone."],
+      effects: [`The key and its value are removed from db ${db}. This cannot be undone.`],
     });
   const changeTtl = submitted(({ seconds }) => {
     setAsksForTtl(false);
@@ -82,9 +95,9 @@ export function KeyDetail({ name, db, cluster, onChange }) {
     });
   });
   const exists = loaded.data && loaded.data.kind !== "none";
-  return html`<section class="card detail" aria-label="Selected key">
+  return html`<section class="card detail" aria-label="Selected key" tabindex="-1" ref=${section}>
     <header>
-      <h2 class="code">${show(name) || '""'}</h2>
+      <h2 class="code">${showName(name)}</h2>
       <div class="buttons">
         <a class="button back" href=${linkWith({ key: undefined, hex: undefined })}>Back</a>
         <button type="button" onClick=${() => setLoads(loads + 1)}>Reload</button>

@@ -17,7 +17,7 @@ import { Empty, Pager, Table, when } from "../widgets.js";
  * @property {string} unit
  * @property {string[][]} columns
  * @property {(key: Bytes, from: string, count: number) => Command} read The command for the page at a position. The first is "0".
- * @property {(reply: Reply, from: string, count: number, length: number) => { rows: Children[][], next: string | null }} parse
+ * @property {(reply: Reply, from: string, count: number, length: number, isTruncated: boolean) => { rows: Children[][], next: string | null }} parse
  */
 
 const STRING_PAGE_BYTES = 8 << 10;
@@ -25,6 +25,9 @@ const STRING_PAGE_BYTES = 8 << 10;
 /** A page has this many elements, or fewer if they take more bytes than this. */
 const PAGE_ELEMENTS = 100;
 const PAGE_BYTES = 256 << 10;
+
+/** The fields that are shown of one entry of a stream. */
+const FIELDS_LIMIT = 100;
 
 /** The characters that are shown of one element. */
 const ELEMENT_LIMIT = 500;
@@ -132,13 +135,17 @@ export const TYPES = {
       ["Fields", "wrap"],
     ],
     read: (key, from, count) => ["XRANGE", key, from, "+", "COUNT", count + 1],
-    parse: (reply, _from, count) => {
+    parse: (reply, _from, count, _length, isTruncated) => {
       const entries = /** @type {[string, Bulk[]?][]} */ (reply);
       const fields = (/** @type {Bulk[]} */ flat) =>
-        pairs(flat).map(([name, value]) => html`<div><small>${show(name)}</small> ${element(value)}</div>`);
+        pairs(flat)
+          .slice(0, FIELDS_LIMIT)
+          .map(([name, value]) => html`<div><small>${show(name)}</small> ${element(value)}</div>`);
       return {
-        rows: entries.slice(0, count).map(([id, flat]) => [id, fields(flat ?? [])]),
-        next: entries[count]?.[0] ?? null,
+        rows: entries
+          .slice(0, count)
+          .map(([id, flat = []]) => [id, [fields(flat), flat.length > 2 * FIELDS_LIMIT && "…"]]),
+        next: entries[count]?.[0] ?? (isTruncated ? `(${entries.at(-1)?.[0]}` : null),
       };
     },
   },
@@ -152,7 +159,7 @@ export function Value({ name, db, type, length, bytes, refresh }) {
     async (signal) => {
       const elements = Math.max(1, Math.min(PAGE_ELEMENTS, Math.floor((PAGE_BYTES * length) / Math.max(1, bytes))));
       const { replies, truncated } = await run([type.read(name, from, elements)], db, signal);
-      return { ...type.parse(checked(replies[0]), from, elements, length), truncated };
+      return { ...type.parse(checked(replies[0]), from, elements, length, truncated), truncated };
     },
     { refresh: `${from} ${refresh}` },
   );

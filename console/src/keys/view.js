@@ -1,8 +1,8 @@
 // The key browser: a search by pattern and type, page by page, and the selected key beside it.
 
 import { useMemo, useState } from "../../vendor/hooks.js";
-import { ApiError, call, checked, run, statusOf } from "../api.js";
-import { show } from "../bytes.js";
+import { ApiError, checked, run, statusOf } from "../api.js";
+import { fromArray, show, showName, unescaped } from "../bytes.js";
 import { count, duration, size } from "../format.js";
 import { useLoad } from "../hooks.js";
 import { html } from "../html.js";
@@ -33,6 +33,9 @@ const isWhole = (key) => typeof key === "string" || "hex" in key;
 /** @param {Bulk} key @returns {key is Bytes} */
 const isShort = (key) => isWhole(key) && (typeof key === "string" ? key : key.hex).length <= NAME_LIMIT;
 
+/** @param {string} match */
+const isName = (match) => match !== "" && !/[*?[]/.test(match);
+
 /**
  * Scans on until `wanted` keys are known, the scan ends, or the time is over.
  * @param {Search} search
@@ -41,9 +44,15 @@ const isShort = (key) => isWhole(key) && (typeof key === "string" ? key : key.he
  * @param {AbortSignal} signal
  */
 async function scan({ db, match, type }, { keys, cursor }, wanted, signal) {
-  if (cursor === "0" && match && !/[*?[\\]/.test(match)) {
-    const actual = statusOf(await call(["TYPE", match], db, signal));
-    return { keys: actual !== "none" && (!type || type === actual) ? [match] : [], cursor: null };
+  if (cursor === "0" && isName(match)) {
+    // The name may be typed as it is, or with the escapes that the console shows.
+    const names = [match, ...(match.includes("\\") ? [fromArray(unescaped(match))] : [])];
+    const commands = names.map((name) => ["TYPE", name]);
+    const types = (await run(commands, db, signal)).replies.map((reply) => statusOf(checked(reply)));
+    return {
+      keys: names.filter((_, index) => types[index] !== "none" && (!type || type === types[index])),
+      cursor: null,
+    };
   }
   const deadline = performance.now() + SEARCH_MS;
   const filter = ["MATCH", match || "*", ...(type ? ["TYPE", type] : [])];
@@ -83,7 +92,7 @@ function Results({ search, selected, changes }) {
         isWhole(key) && linkWith(typeof key === "string" ? { key, hex: undefined } : { key: undefined, hex: key.hex });
       return [
         address
-          ? html`<a class="code" href=${address}>${show(key) || '""'}</a>`
+          ? html`<a class="code" href=${address}>${showName(key)}</a>`
           : html`<span class="code">${show(key)}</span>`,
         statusOf(type) ? html`<span class="badge">${statusOf(type).replace("none", "gone")}</span>` : "–",
         typeof ttl === "number" && ttl >= 0 ? duration(ttl) : "–",
@@ -92,14 +101,13 @@ function Results({ search, selected, changes }) {
     });
     const isPaused = cursor !== null && keys.length < PAGE;
     const index = keys.findIndex((key) => JSON.stringify(key) === JSON.stringify(selected));
-    const isName = search.match && !/[*?[]/.test(search.match);
     return html`
       ${rows.length > 0 && html`<${Table} label="Keys" rows=${rows} selected=${index} columns=${[["Key", "grow"], ["Type"], ["TTL", "number wide"], ["Memory", "number"]]} />`}
       ${
         !rows.length &&
         html`<${Empty}>
           ${isPaused ? "No key has matched so far." : search.match || search.type ? "No key matches." : "This database has no keys."}
-          ${isName && html`<a href=${linkWith({ match: `*${search.match}*` })}>Search for names that contain it</a>`}
+          ${isName(search.match) && html`<a href=${linkWith({ match: `*${search.match}*` })}>Search for names that contain it</a>`}
         <//>`
       }
       <${Pager} page=${page} onPage=${(/** @type {number} */ next) => setWanted({ page: next })} hasNext=${!isPaused && (cursor !== null || all.length > (page + 1) * PAGE)}>
@@ -113,8 +121,9 @@ function Results({ search, selected, changes }) {
 export function KeysView({ cluster, params }) {
   const [searches, setSearches] = useState(0);
   const [changes, setChanges] = useState(0);
+  const db = Number(params.get("db"));
   const search = {
-    db: Number(params.get("db")) || 0,
+    db: Number.isInteger(db) && db >= 0 && db < DATABASES ? db : 0,
     match: params.get("match") ?? "",
     type: params.get("type") ?? "",
   };

@@ -1,13 +1,13 @@
-// The command line. Each line runs on a new connection, so the page keeps the database and an open MULTI itself.
+// The command line: its log, its input, and its history. It stays mounted while other views are shown, and so keeps its state.
 
 import { useEffect, useRef, useState } from "../../vendor/hooks.js";
 import { ActionDialog } from "../actions/dialog.js";
-import { ApiError, run, statusOf } from "../api.js";
+import { ApiError } from "../api.js";
 import { useLoad } from "../hooks.js";
 import { html } from "../html.js";
 import { Failure } from "../widgets.js";
 import { docOf, loadDocs, suggest } from "./completion.js";
-import { formatReply } from "./replies.js";
+import { Shell, wordsOf } from "./shell.js";
 
 /** @typedef {{ prompt: string, line: string, output?: string }} Entry `output` is missing while the command runs. */
 
@@ -16,52 +16,22 @@ const HISTORY_LIMIT = 200;
 const ENTRIES_LIMIT = 100;
 
 /** Lines that may contain a password are not stored. */
-const SECRET = /^["']?(auth|hello|acl|migrate|config["']?\s+["']?set)\b/i;
+const SECRET = /^(AUTH|HELLO|ACL|MIGRATE|CONFIG SET)\b/;
+const STORED_LINE_LIMIT = 10_000;
 
 /** These ask for confirmation. */
-const DANGEROUS = /^(flushall|flushdb|shutdown)\b/i;
+const DANGEROUS = ["FLUSHALL", "FLUSHDB", "SHUTDOWN"];
 
 const EXAMPLES = ["SET greeting hello EX 60", "GET greeting", "INFO memory", "RINGFORT NOTE deployed"];
 
 /** @returns {string[]} */
 const storedHistory = () => JSON.parse(sessionStorage.getItem(HISTORY) ?? "[]");
 
-/** The state that a connection would have. */
-class Shell {
-  #db = 0;
-  /** @type {string[] | null} The lines since MULTI. */
-  #queued = null;
+/** @param {string} line */
+const mayBeStored = (line) => line.length < STORED_LINE_LIMIT && !SECRET.test(wordsOf(line)?.join(" ") ?? "AUTH");
 
-  get prompt() {
-    return `db ${this.#db}${this.#queued ? " (TX)" : ""}>`;
-  }
-
-  /** @param {string} line */
-  async execute(line) {
-    const name = line.split(/\s/)[0].toUpperCase();
-    if (name === "MULTI" && !this.#queued) {
-      this.#queued = [line];
-      return "OK";
-    }
-    if (this.#queued && name !== "EXEC" && name !== "DISCARD") {
-      this.#queued.push(line);
-      return "QUEUED";
-    }
-    const lines = [...(this.#queued ?? []), line];
-    this.#queued = null;
-    if (lines.length > 1) {
-      // If MULTI were refused, the other commands would run one by one.
-      const [multi] = (await run(["MULTI"], this.#db)).replies;
-      if (statusOf(multi) !== "OK") return formatReply(multi);
-    }
-    const { replies, truncated } = await run(lines, this.#db);
-    if (name === "SELECT" && statusOf(replies[0]) === "OK") this.#db = Number(line.replace(/\D/g, ""));
-    const shown = replies.filter((reply, index) => index === replies.length - 1 || !statusOf(reply)).map(formatReply);
-    return [...shown, ...(truncated ? ["(The reply is too large. The rest is left out.)"] : [])].join("\n");
-  }
-}
-
-export function TerminalView() {
+/** @param {{ isShown: boolean }} props */
+export function TerminalView({ isShown }) {
   const docs = useLoad(loadDocs);
   const [shell] = useState(() => new Shell());
   const [entries, setEntries] = useState(/** @type {Entry[]} */ ([]));
@@ -72,12 +42,12 @@ export function TerminalView() {
     recalled: 0,
     chosen: /** @type {number | null} */ (null),
   });
-  const [unconfirmed, setUnconfirmed] = useState("");
+  const [unconfirmed, setUnconfirmed] = useState(/** @type {string[]} */ ([]));
   const input = useRef(/** @type {HTMLInputElement | null} */ (null));
   const log = useRef(/** @type {HTMLElement | null} */ (null));
   const queue = useRef(Promise.resolve());
-  useEffect(() => input.current?.focus(), []);
-  useEffect(() => log.current?.scrollTo(0, log.current.scrollHeight), [entries]);
+  useEffect(() => input.current?.focus(), [isShown]);
+  useEffect(() => log.current?.scrollTo(0, log.current.scrollHeight), [entries, isShown]);
 
   const suggestions = chosen === null ? [] : suggest(docs.data ?? [], line);
   const doc = docOf(docs.data ?? [], line);
@@ -89,12 +59,25 @@ export function TerminalView() {
 
   /** @param {string} command */
   const execute = (command) => {
+    /** @type {Entry} */
+    const entry = { prompt: shell.prompt, line: command };
+    setEntries((before) => [...before, entry].slice(-ENTRIES_LIMIT));
     queue.current = queue.current.then(async () => {
-      const entry = { prompt: shell.prompt, line: command };
-      setEntries((before) => [...before, entry].slice(-ENTRIES_LIMIT));
+      const { prompt } = shell;
       const output = await shell.execute(command).catch((error) => `(error) ${ApiError.from(error).message}`);
-      setEntries((before) => before.map((other) => (other === entry ? { ...entry, output } : other)));
+      setEntries((before) => before.map((other) => (other === entry ? { ...entry, prompt, output } : other)));
     });
+  };
+
+  /** @param {ClipboardEvent} event An input field would join several lines into one command. */
+  const onPaste = (event) => {
+    const lines = (event.clipboardData?.getData("text") ?? "")
+      .split(/[\r\n]+/)
+      .map((text) => text.trim())
+      .filter(Boolean);
+    if (lines.length < 2) return;
+    event.preventDefault();
+    setUnconfirmed(lines);
   };
 
   /** @param {Event} event */
@@ -105,12 +88,9 @@ export function TerminalView() {
     if (!command) return;
     const lines = [...history.filter((other) => other !== command), command].slice(-HISTORY_LIMIT);
     setHistory(lines);
-    sessionStorage.setItem(
-      HISTORY,
-      JSON.stringify(lines.filter((other) => !SECRET.test(other) && other.length < 10_000)),
-    );
+    sessionStorage.setItem(HISTORY, JSON.stringify(lines.filter(mayBeStored)));
     if (command.toUpperCase() === "CLEAR") setEntries([]);
-    else if (DANGEROUS.test(command)) setUnconfirmed(command);
+    else if (DANGEROUS.includes(wordsOf(command)?.[0] ?? "")) setUnconfirmed([command]);
     else execute(command);
   };
 
@@ -132,15 +112,20 @@ export function TerminalView() {
     event.preventDefault();
   };
 
-  if (docs.error?.status === 401) return html`<div class="card"><${Failure} error=${docs.error} /></div>`;
+  if (docs.error?.status === 401) return isShown && html`<div class="card"><${Failure} error=${docs.error} /></div>`;
+  const isPaste = unconfirmed.length > 1;
+  const effect = isPaste
+    ? "They run one after the other, even if one fails"
+    : docOf(docs.data ?? [], unconfirmed[0] ?? "")?.summary;
   const confirmation = {
-    title: "Run this command?",
+    title: isPaste ? `Run these ${unconfirmed.length} lines?` : "Run this command?",
     verb: "Run",
     isDangerous: true,
-    command: unconfirmed,
-    effects: [docOf(docs.data ?? [], unconfirmed)?.summary ?? "It cannot be undone"],
+    command: unconfirmed.join("\n"),
+    effects: [`${effect ?? "It cannot be undone"}.`, `The selected database is db ${shell.db}.`],
   };
-  return html`<section class="card terminal" aria-label="Command line">
+  const close = () => setUnconfirmed([]);
+  return html`<section class="card terminal" aria-label="Command line" hidden=${!isShown}>
     <div class="log" ref=${log} role="log" tabindex="0" aria-label="Commands and replies">
       <div class="welcome">
         <p>Commands run on the whole cluster, with the rights of your user. Tab completes a name, ↑ and ↓ recall earlier lines.</p>
@@ -167,11 +152,11 @@ export function TerminalView() {
       <span class="prompt">${shell.prompt}</span>
       <input ref=${input} value=${line} role="combobox" aria-label="Command" aria-controls="suggestions" aria-autocomplete="list"
         aria-expanded=${suggestions.length > 0} aria-activedescendant=${suggestions.length ? `suggestion-${chosen}` : undefined}
-        autocomplete="off" autocapitalize="off" spellcheck=${false} onKeyDown=${onKeyDown}
+        autocomplete="off" autocapitalize="off" spellcheck=${false} onKeyDown=${onKeyDown} onPaste=${onPaste}
         onInput=${(/** @type {{ currentTarget: HTMLInputElement }} */ event) => type(event.currentTarget.value)} />
       <button type="submit" class="primary">Run</button>
     </form>
     <p class="note help">${doc && html`<b class="code">${doc.name}</b> ${doc.summary}. ${doc.complexity}`}</p>
-    ${unconfirmed && html`<${ActionDialog} action=${confirmation} perform=${async () => execute(unconfirmed)} onDone=${() => setUnconfirmed("")} onClose=${() => setUnconfirmed("")} />`}
+    ${unconfirmed.length > 0 && html`<${ActionDialog} action=${confirmation} perform=${async () => unconfirmed.forEach(execute)} onDone=${close} onClose=${close} />`}
   </section>`;
 }

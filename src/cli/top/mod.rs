@@ -5,7 +5,11 @@ mod source;
 
 use std::{
     io::{self, IsTerminal},
-    sync::mpsc::{self, Receiver, SyncSender},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{self, Receiver, SyncSender},
+    },
     thread,
     time::Duration,
 };
@@ -14,6 +18,7 @@ use ratatui::{
     DefaultTerminal,
     crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers},
 };
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::{
     screen::Screen,
@@ -80,9 +85,17 @@ fn poll(mut source: Source, sender: &SyncSender<Update>) {
 }
 
 fn show(terminal: &mut DefaultTerminal, mut screen: Screen, updates: &Receiver<Update>) -> io::Result<()> {
+    // A signal would otherwise end the process with the terminal in raw mode.
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&is_stopped))?;
+    }
     loop {
         terminal.draw(|frame| frame.render_widget(&screen, frame.area()))?;
         loop {
+            if is_stopped.load(Ordering::Relaxed) {
+                return Ok(());
+            }
             if let Ok(update) = updates.try_recv() {
                 screen.update(update);
                 break;

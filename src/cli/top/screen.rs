@@ -93,7 +93,12 @@ impl Screen {
     fn health(&self) -> Line<'static> {
         let summary = match &self.error {
             Some(error) => Summary { level: Level::Critical, text: format!("Reconnecting: {error}") },
-            None => Summary::from(&self.snapshot.status),
+            None => match Summary::from(&self.snapshot.status) {
+                ok @ Summary { level: Level::Ok, .. } => {
+                    self.snapshot.figures.as_ref().ok().and_then(Summary::of_figures).unwrap_or(ok)
+                }
+                fault => fault,
+            },
         };
         let (word, color) = match summary.level {
             Level::Ok => (" OK ", Color::Green),
@@ -114,7 +119,7 @@ impl Screen {
         let hit_ratio =
             if hits + misses > 0.0 { format!("{:.1} %", 100.0 * hits / (hits + misses)) } else { "-".into() };
         Line::from(format!(
-            "{:.0} requests/s   hit ratio {hit_ratio}   {:.0} keys   {} in use   {:.0} clients",
+            "{:.0} requests/s   hit ratio {hit_ratio}   keys {:.0}   memory {}   clients {:.0}",
             sum(|node| node.requests_per_second.into()),
             sum(|node| node.keys as f64),
             size(sum(|node| node.used_bytes as f64) as u64),

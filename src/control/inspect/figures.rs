@@ -41,6 +41,8 @@ pub struct NodeFigures {
     pub used_bytes: u64,
     /// `maxmemory`, or the automatic limit; 0 if there is neither.
     pub limit_bytes: u64,
+    /// The OOM errors that its clients got in the last five minutes, and since its limit was changed.
+    pub refused_writes: u64,
     /// Its client connections.
     pub clients: u64,
     /// The largest lag of one of its replicas behind that replica's primary.
@@ -95,6 +97,7 @@ impl Control {
             keys: usage.keys,
             used_bytes: usage.used,
             limit_bytes: usage.limit,
+            refused_writes: usage.refused,
             clients: node.clients.len() as u64,
             lag_bytes: 0,
             hits_gained: gains.map(|gain| HitsGained { memory: gain.factor, ratio: gain.points }).collect(),

@@ -13,7 +13,7 @@ use super::{
     Call, Console,
     failure::Failure,
     json,
-    sessions::{LIFETIME_SECONDS, Secrets, TOKEN_HEADER},
+    sessions::{LIFETIME_SECONDS, Secrets, TOKEN_HEADER, claims_session},
 };
 use crate::{
     acl::{DEFAULT, User},
@@ -80,8 +80,8 @@ impl Console {
             Access::Client => None,
         };
         let identity = self.identify(node, headers, caller).await?;
-        let identity =
-            identity.ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, "This needs a login."))?;
+        let why = if claims_session(headers) { "Your login has ended." } else { "This needs a login." };
+        let identity = identity.ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, why))?;
         if let Some(command) = command {
             authorize(&identity.user, command).map_err(|why| Failure::forbidden(format!("NOPERM {why}")))?;
         }
@@ -100,6 +100,10 @@ impl Console {
             session.and_then(|secrets| self.sessions.user(&secrets, &node.users, node.clock.boot()))
         {
             return Ok(Some(Identity { user, has_session: true }));
+        }
+        // A page that believes it is a limited user must not go on as `default`.
+        if claims_session(headers) {
+            return Ok(None);
         }
         // A browser adds credentials by itself, such as those for a proxy. The page uses only sessions.
         let user = match headers.get(AUTHORIZATION).filter(|_| !headers.contains_key(TOKEN_HEADER)) {
@@ -155,6 +159,7 @@ pub(super) async fn session(call: Arc<Call>) -> Result<Answer, Failure> {
     Ok(json(&json!({
         "user": identity.as_ref().map(|identity| String::from_utf8_lossy(&identity.user.name)),
         "has_session": identity.as_ref().is_some_and(|identity| identity.has_session),
+        "has_ended": identity.is_none() && claims_session(&call.headers),
     })))
 }
 

@@ -43,6 +43,7 @@ static FILES: &[(&str, &str)] = embed![
     "src/route.js",
     "src/terminal/completion.js",
     "src/terminal/replies.js",
+    "src/terminal/shell.js",
     "src/terminal/view.js",
     "src/theme.js",
     "src/views.css",

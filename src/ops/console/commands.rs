@@ -9,7 +9,7 @@ use std::{
 };
 
 use hyper::StatusCode;
-use ringfort_protocol::{OwnedArgs, encode_command, split_inline};
+use ringfort_protocol::{Args, OwnedArgs, encode_command, split_inline};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
@@ -19,7 +19,11 @@ use super::{
     replies::{REPLY_KEPT_LIMIT, Reader},
 };
 use crate::{
-    commands::load::{BigKeys, Cursor},
+    commands::{
+        Flags,
+        load::{BigKeys, Cursor},
+        resolve,
+    },
     env::Clock,
     net::{TOO_MANY, internal::Guest},
     ops::http::Answer,
@@ -93,12 +97,31 @@ fn parse_command(command: &Value) -> Result<OwnedArgs, Failure> {
             words.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
         })
     };
+    // A command that waits for data would take it even after the HTTP client has gone.
+    if let Ok(command) = resolve(words)
+        && command.flags.has(Flags::BLOCKING)
+        && waits_for_data(command.name, words)
+    {
+        return Err(Failure::bad_request(
+            "A command that waits for data needs a lasting connection. Use a Redis client for it.",
+        ));
+    }
     match UNSUPPORTED.into_iter().find(is_named) {
         Some(name) => Err(Failure::bad_request(format!(
             "{} needs a lasting connection. Use a Redis client for it.",
             name.to_uppercase()
         ))),
         None => Ok(args),
+    }
+}
+
+/// Whether a command that can block does so with these arguments, and for data.
+fn waits_for_data(name: &str, args: Args<'_>) -> bool {
+    let mut options = args.iter().take_while(|arg| !arg.eq_ignore_ascii_case(b"streams"));
+    match name {
+        "wait" | "waitaof" => false,
+        "xread" | "xreadgroup" => options.any(|arg| arg.eq_ignore_ascii_case(b"block")),
+        _ => true,
     }
 }
 
@@ -291,6 +314,8 @@ mod tests {
     #[test]
     fn commands_for_lasting_connections_are_refused() {
         assert_eq!([json!("subscribe a"), json!(["Client", "REPLY", "off"])].map(parse), [None, None]);
+        assert_eq!([json!("BLPOP a 1"), json!("xread block 0 streams a 0")].map(parse), [None, None]);
+        assert!(parse(json!("XREAD STREAMS block 0")).is_some() && parse(json!("WAIT 1 100")).is_some());
         assert!(parse(json!("CLIENT LIST")).is_some() && parse(json!("GET subscribe")).is_some());
     }
 }

@@ -13,7 +13,7 @@ use super::{
     views,
 };
 use crate::{
-    control::inspect::{Topic, clients::ClientGroups, figures::Figures, slow_commands::SlowCommands},
+    control::inspect::{Topic, clients::ClientGroups, slow_commands::SlowCommands},
     ops::http::Answer,
 };
 
@@ -36,9 +36,7 @@ static ROUTES: &[Route] = &[
     route("DELETE", "session", Access::Anybody, |call| Box::pin(access::log_out(call))),
     route("GET", "cluster", Access::Monitoring("ringfort status"), |call| Box::pin(views::cluster(call))),
     route("GET", "events", Access::Monitoring("ringfort events"), |call| Box::pin(views::events(call))),
-    route("GET", "figures", Access::Monitoring("info"), |call| {
-        Box::pin(views::merged::<Figures>(call, Topic::Figures))
-    }),
+    route("GET", "figures", Access::Monitoring("info"), |call| Box::pin(views::figures(call))),
     route("GET", "history", Access::Monitoring("info"), |call| Box::pin(views::history(call))),
     route("GET", "doctor", Access::Command("ringfort report"), |call| Box::pin(views::doctor(call))),
     route("GET", "slowlog", Access::Command("slowlog get"), |call| {

@@ -17,14 +17,21 @@ use crate::{
     runtime::lock::lock,
 };
 
-/// The header with the token. The page sends it with every request, also before a login.
+/// The header with the token. The page sends it with every request, and [`NO_TOKEN`] before a login.
 pub(super) const TOKEN_HEADER: &str = "x-ringfort-session";
+
+const NO_TOKEN: &str = "none";
 
 /// The sessions of a node. The least recently used one makes room.
 const SESSIONS_LIMIT: usize = 1_024;
 
 /// How long a session lasts.
 pub(super) const LIFETIME_SECONDS: u64 = 12 * 3_600;
+
+/// Whether a request has a token, valid or not.
+pub(super) fn claims_session(headers: &HeaderMap) -> bool {
+    headers.get(TOKEN_HEADER).is_some_and(|token| token != NO_TOKEN)
+}
 
 /// The secrets of a session.
 pub(super) struct Secrets {

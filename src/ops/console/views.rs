@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use super::{Call, failure::Failure};
 use crate::{
-    config::directives,
+    config::{directives, file::is_secret},
     control::{
         events,
-        inspect::{Answers, Topic, series::Timeline},
+        inspect::{Answers, Topic, figures::Figures, series::Timeline},
         report::Report,
         status::{self, Status},
     },
@@ -126,6 +126,23 @@ pub(super) async fn merged<T: From<Answers> + Serialize>(
     call.respond(|_| Ok(T::from(answers))).await
 }
 
+/// `GET figures`
+pub(super) async fn figures(call: Arc<Call>) -> Result<Answer, Failure> {
+    #[derive(Serialize)]
+    struct FiguresView {
+        warning: Option<Summary>,
+        #[serde(flatten)]
+        figures: Figures,
+    }
+
+    let answers = call.backend.control.inspect(Topic::Figures, None).await;
+    call.respond(|_| {
+        let figures = Figures::from(answers);
+        Ok(FiguresView { warning: Summary::of_figures(&figures), figures })
+    })
+    .await
+}
+
 /// `GET history`
 pub(super) async fn history(call: Arc<Call>) -> Result<Answer, Failure> {
     let since_ms = call.parameter("since")?.unwrap_or(0);
@@ -172,7 +189,8 @@ pub(super) async fn settings(call: Arc<Call>) -> Result<Answer, Failure> {
             let directive = directives::find(name).filter(|directive| directive.name == name)?;
             Some(serde_json::json!({
                 "name": name,
-                "value": value,
+                "value": if is_secret(name) && !value.is_empty() { "********" } else { &value },
+            "is_secret": is_secret(name),
                 "default": directive.default(),
                 "scope": directive.scope.name(),
                 "can_change": directive.can_change(),
