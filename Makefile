@@ -117,7 +117,7 @@ figures: setup build ## Measures Ringfort beside Valkey and Redis, and rewrites 
 balance: setup build ## Measures hot keys, balancing by load, idle nodes and many shards (ten minutes)
 	@exec benches/balance/run
 
-console: setup build ## Measures the CPU time of an open console, and how soon it shows a failover and a join (eight minutes)
+console: setup build ## Measures the CPU time of an open console, and how soon it shows a failover and a join (seven minutes)
 	@exec .venv/bin/python benches/console/run
 
 screenshots: setup build ## Takes the picture of the console in the README

@@ -204,7 +204,7 @@ print(connection.getresponse().read().decode())
         node, host = cluster.new(), network.host(0)
         node.run(binary(), "--bind", host, "127.0.0.1")
         cluster.until("it serves its own machine", lambda: "PONG" in from_machine(0, "127.0.0.1", "PING"))
-        assert "protected mode" in from_machine(1, host, "PING")
+        assert "protected mode" in json.loads(from_machine(1, host, "PING"))["error"]
         assert "OK" in from_machine(0, "127.0.0.1", "CONFIG SET protected-mode no")
         assert f"addr={network.host(1)}:" in from_machine(1, host, "CLIENT INFO")
 

@@ -11,6 +11,7 @@ import signal
 
 import pytest
 
+from console import request
 from nodes import CLUSTER_DOOR, Cluster, Connection, ErrorReply, Node, binary
 from writers import Writer, check, stop, writes_flow
 
@@ -162,6 +163,10 @@ def test_nodes_are_replaced_one_by_one_and_back_and_clients_do_not_notice(releas
         for pair in (("replicas", 2), ("maxmemory-clients", "10mb")):
             reply = call("CONFIG", "SET", *pair)
             assert isinstance(reply, ErrorReply) and "all nodes of the cluster run this release" in str(reply), reply
+    figures = request(nodes[0], "GET", "/api/v1/figures").json
+    assert (len(figures["nodes"]), len(figures["missing"])) == (1, 2)
+    for path in ("cluster", "history", "doctor", "hotkeys", "prefixes"):
+        assert request(nodes[0], "GET", f"/api/v1/{path}").status == 200
     replace(released, nodes[1], new, writers)
     use(released, "two")
     with nodes[1].connect() as call:
