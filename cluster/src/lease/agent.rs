@@ -31,10 +31,12 @@ use crate::{
     change::{Change, Verdict},
     codec,
     generation::Generation,
+    host::mistake,
     ids::{Member, NodeId, Version},
     lease::{
         BootTime,
         clocks::Reading,
+        contact::Contact,
         detector::{Detector, Question},
         elector::{Elector, RaftView},
         holder::Holder,
@@ -140,6 +142,7 @@ pub struct Agent {
     promiser: PromiseBook,
     detector: Detector,
     elector: Elector,
+    contact: Contact,
     topology: Arc<Topology>,
     raft: RaftView,
     asks: u64,
@@ -168,6 +171,7 @@ impl Agent {
             promiser: PromiseBook::new(now.owed, quiet, refusals),
             detector: Detector::new(now.owed, quiet),
             elector: Elector::default(),
+            contact: Contact::new(me.node),
             topology: Arc::new(Topology::unfounded()),
             raft: RaftView::default(),
             asks: 0,
@@ -300,6 +304,12 @@ impl Agent {
             return Ok(Received::Other);
         }
         self.detector.stir();
+        let lease = self.topology.settings.lease();
+        if self.contact.ends_outage(now.owed, from.node, &self.raft.voters, lease)
+            && !mistake("blame_outage_on_peers")
+        {
+            self.promiser.end_outage(now.owed, lease);
+        }
         let received = match body {
             Body::Beat(_) => Received::Heartbeat(from.node),
             Body::Answer(_) => Received::Answer(from.node),
@@ -332,6 +342,12 @@ impl Agent {
             }
         }
         Ok(received)
+    }
+
+    /// Lets the simulation hide outages from this node.
+    #[cfg(test)]
+    pub(super) fn forget_contact(&mut self) {
+        self.contact = Contact::new(self.me().node);
     }
 
     /// Whether a datagram must be ignored because its sender may belong to an earlier generation of the cluster. A

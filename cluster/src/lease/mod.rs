@@ -33,6 +33,8 @@
 //! - A refusal by a minority takes a node's lease from it with the next member that fails. So refusals wait for
 //!   consents: else a leader that is cut off, which hears nobody, would refuse all others, and keep that when it comes
 //!   back.
+//! - A member that regains contact with a majority renews all its promises. They have expired during the outage, and the
+//!   nodes whose heartbeats arrive last would be declared dead.
 //! - A node that hears none of the answers has no lease, though its beats keep every promise alive. Its beats say which
 //!   answers it has received. Voters rarely answer a node that receives none, or receives them too late for a lease,
 //!   so that their promises to it expire.
@@ -54,6 +56,7 @@ use std::{fmt, ops, time::Duration};
 
 pub mod agent;
 pub mod clocks;
+mod contact;
 pub mod detector;
 pub mod elector;
 pub mod holder;

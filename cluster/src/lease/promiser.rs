@@ -32,6 +32,10 @@ pub const REPORT: Duration = BEAT;
 /// start is finished, above all on a busy machine.
 pub const FIRST_BEAT: u32 = 5;
 
+/// How many leases of time each node has for its first heartbeat after an outage of the quorum. A node that has missed
+/// answers may have to wait two leases for the next one.
+const AFTER_OUTAGE: u32 = 3;
+
 /// Refusals that are remembered at most; a member that has this many refuses no other node. They are dropped when the
 /// topology on disk shows that they are settled, so this many unsettled ones mean that something else is wrong.
 pub const MAX_REFUSALS: usize = 8192;
@@ -212,6 +216,13 @@ impl PromiseBook {
         entry.given = now;
         entry.until = entry.until.max(now + lease);
         Some(Reply::Promise(lease))
+    }
+
+    /// This member hears a majority again after an outage. Extends all promises, which only delays refusals.
+    pub fn end_outage(&mut self, now: BootTime, lease: Duration) {
+        for entry in self.nodes.values_mut() {
+            entry.until = entry.until.max(now + lease * AFTER_OUTAGE);
+        }
     }
 
     /// Takes a probe of a leader. A consent answers it when promises are judged next and the promise is over, or when

@@ -12,6 +12,7 @@ mod membership;
 mod messages;
 mod names;
 mod order;
+mod outages;
 mod read_leases;
 mod replacement;
 mod scale;

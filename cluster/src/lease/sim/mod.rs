@@ -62,7 +62,10 @@ fn without_faults_everybody_has_a_lease_and_nobody_dies() {
 fn under_all_faults_at_once_the_dead_hold_no_lease_and_nobody_starves() {
     let faults =
         [Fault::Crash, Fault::Pause, Fault::Stall, Fault::Cut, Fault::Isolate, Fault::Elect, Fault::Reform];
-    assert_safe_and_live(&Plan::new(faults.map(|fault| (fault, anyone())).into()));
+    let mut plan = Plan::new(faults.map(|fault| (fault, anyone())).into());
+    assert_safe_and_live(&plan);
+    plan.rules.grace = false;
+    assert_safe_and_live(&plan);
 }
 
 #[test]
@@ -143,6 +146,7 @@ fn clocks_may_drift_by_two_percent_and_no_more() {
 fn clocks_may_be_slewed_since_a_lease_and_a_promise_go_by_different_ones() {
     let mut plan = Plan::new(vec![(Fault::Isolate, vec![2, 3, 4, 5]), (Fault::Elect, anyone())]);
     plan.slew = 83_333;
+    plan.rules.grace = false;
     assert_needed_for_safety(plan, |rules| rules.both_clocks = false);
 }
 
@@ -173,6 +177,7 @@ fn members_tell_of_refusals_when_the_leader_that_asked_is_gone() {
     ]);
     plan.every = (10, 60);
     plan.rules.give_up = false;
+    plan.rules.grace = false;
     assert_needed_for_progress(plan, |rules| rules.report = false);
 }
 
@@ -213,6 +218,7 @@ fn promises_are_judged_by_what_had_arrived() {
     assert_eq!(died(&plan), 0);
     // With consents nobody would see the difference: what a stalled member consents to late is stale.
     plan.rules.consent = false;
+    plan.rules.grace = false;
     assert_eq!(died(&plan), 0);
     plan.rules.judge_by_beginning = false;
     assert!(died(&plan) > 0);
@@ -252,4 +258,15 @@ fn nobody_is_refused_whom_a_majority_hears() {
     }
     plan.rules.consent = false;
     assert!(seeds(&plan).any(|(_, story)| !story.refused.is_empty()));
+}
+
+#[test]
+fn nobody_is_refused_when_a_total_partition_heals() {
+    let mut plan = three(vec![(1, 2, 1_000..2_000), (1, 3, 1_000..2_100), (2, 3, 1_000..2_100)]);
+    for (seed, story) in seeds(&plan) {
+        assert_eq!(story.refused, [], "seed {seed}");
+        assert_eq!(story.starved, [], "seed {seed}");
+    }
+    plan.rules.grace = false;
+    assert!(seeds(&plan).any(|(_, story)| !story.declared.is_empty()));
 }

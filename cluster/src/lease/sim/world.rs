@@ -84,6 +84,8 @@ pub(super) struct Rules {
     pub consent: bool,
     /// Leases are measured by the faster of a machine's clocks, promises by the slower one.
     pub both_clocks: bool,
+    /// A member extends its promises after an outage. This makes deaths rarer, so it can hide the need for another rule.
+    pub grace: bool,
 }
 
 const ALL_RULES: Rules = Rules {
@@ -100,6 +102,7 @@ const ALL_RULES: Rules = Rules {
     acknowledge: true,
     consent: true,
     both_clocks: true,
+    grace: true,
 };
 
 /// What may go wrong in the world.
@@ -539,7 +542,7 @@ impl World {
     }
 
     fn read(&mut self, node: u8, life: u64) {
-        let now = self.now;
+        let (now, grace) = (self.now, self.plan.rules.grace);
         if self.machines[usize::from(node)].life != life {
             return;
         }
@@ -548,6 +551,9 @@ impl World {
         let reading = machine.reading(now);
         let Some(agent) = &mut machine.process else { return };
         for (from, bytes) in machine.socket.drain(..) {
+            if !grace {
+                agent.forget_contact();
+            }
             agent.receive(reading, Source::Udp(address(from)), &bytes).unwrap();
         }
     }
