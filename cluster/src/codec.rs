@@ -16,13 +16,14 @@
 //! | 5 | the [replication mode](crate::durability), and the state of failovers in `sync` mode |
 //! | 6 | the release at commit 9a3e34c: shards that are [pinned](crate::load) because of their load |
 //! | 7 | no new record; nodes send each other [requests for several shards at once](BATCHES) |
+//! | 8 | replica ports, and a record of lost data |
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u8 = 7;
+pub const FORMAT: u8 = 8;
 
 /// The oldest format of a cluster in which this build serves data.
 pub const SERVED: u8 = 6;
@@ -30,6 +31,12 @@ pub const SERVED: u8 = 6;
 /// The first format whose nodes understand the batched requests of transactions, blocked clients and commands over several
 /// nodes.
 pub const BATCHES: u8 = 7;
+
+/// The first format whose addresses have replica ports.
+pub const REPLICA_PORTS: u8 = 8;
+
+/// The first format whose topology records lost data until an operator acknowledges it.
+pub const LOSSES: u8 = 8;
 
 /// The first format.
 pub const FIRST: u8 = 1;
