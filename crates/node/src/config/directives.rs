@@ -447,6 +447,12 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("cluster-announce-tls-cluster-port", integer, announce_tls_cluster_port, 0..=65_535)
         .at(When::Start)
         .of_node(),
+    number!("cluster-announce-replica-port", integer, announce_replica_port, 0..=65_535)
+        .at(When::Start)
+        .of_node(),
+    number!("cluster-announce-tls-replica-port", integer, announce_tls_replica_port, 0..=65_535)
+        .at(When::Start)
+        .of_node(),
     number!("cluster-announce-bus-port", integer, announce_bus_port, 0..=65_535).at(When::Start).of_node(),
     number!("cluster-announce-sentinel-port", integer, announce_sentinel_port, 0..=65_535)
         .at(When::Start)
@@ -491,6 +497,7 @@ pub static DIRECTIVES: &[Directive] = &[
     },
     number!("port", integer, port, 0..=65_535).at(When::Start).of_node(),
     number!("cluster-port", integer, cluster_port, 0..=65_535).at(When::Start).of_node(),
+    number!("replica-port", integer, replica_port, 0..=65_535).at(When::Start).of_node(),
     number!("admin-port", integer, admin_port, 0..=65_535).at(When::Start).of_node(),
     Directive {
         name: "admin-auth",
@@ -520,6 +527,7 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("bus-port", integer, bus_port, 0..=65_535).at(When::Start).of_node(),
     number!("tls-port", integer, tls_port, 0..=65_535).at(When::Start).of_node(),
     number!("tls-cluster-port", integer, tls_cluster_port, 0..=65_535).at(When::Start).of_node(),
+    number!("tls-replica-port", integer, tls_replica_port, 0..=65_535).at(When::Start).of_node(),
     Directive {
         name: "tls-admin",
         aliases: &[],

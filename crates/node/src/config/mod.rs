@@ -196,6 +196,8 @@ pub struct Settings {
     pub port: u16,
     /// The port for cluster-aware clients, at start; 0: the client port and 1,000.
     pub cluster_port: u16,
+    /// The port on which the node acts as a replica, at start; 0: there is none.
+    pub replica_port: u16,
     /// The port for metrics and health, at start; 0: the client port and 2,000.
     pub admin_port: u16,
     /// Which requests there need a login.
@@ -215,6 +217,8 @@ pub struct Settings {
     pub tls_port: u16,
     /// The port for cluster-aware clients that speak TLS, at start; 0: the TLS port and 1,000.
     pub tls_cluster_port: u16,
+    /// The replica port for clients that speak TLS, at start; 0: there is none.
+    pub tls_replica_port: u16,
     /// Whether the admin port speaks TLS, at start.
     pub tls_admin: bool,
     /// Whether the server that the cluster follows is reached by TLS.
@@ -231,6 +235,10 @@ pub struct Settings {
     pub announce_tls_port: u16,
     /// The TLS cluster port as others reach it behind a port mapping, at start; 0: not set.
     pub announce_tls_cluster_port: u16,
+    /// The replica port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_replica_port: u16,
+    /// The TLS replica port as others reach it behind a port mapping, at start; 0: not set.
+    pub announce_tls_replica_port: u16,
     /// The bus port as others reach it behind a port mapping, at start; 0: not set.
     pub announce_bus_port: u16,
     /// The Sentinel port as others reach it behind a port mapping, at start; 0: not set.
@@ -332,6 +340,7 @@ impl Default for Settings {
             unixsocketperm: 0,
             port: 6379,
             cluster_port: 0,
+            replica_port: 0,
             admin_port: 0,
             admin_auth: AdminAuth::Changes,
             console: true,
@@ -341,6 +350,7 @@ impl Default for Settings {
             bus_port: 0,
             tls_port: 0,
             tls_cluster_port: 0,
+            tls_replica_port: 0,
             tls_admin: false,
             tls_replication: false,
             tls: tls::Options::default(),
@@ -349,6 +359,8 @@ impl Default for Settings {
             announce_cluster_port: 0,
             announce_tls_port: 0,
             announce_tls_cluster_port: 0,
+            announce_replica_port: 0,
+            announce_tls_replica_port: 0,
             announce_bus_port: 0,
             announce_sentinel_port: 0,
             data_dir: "ringfort-data".into(),
