@@ -176,7 +176,7 @@ fn plain_client_on_a_cluster_port_is_told_the_owner(doors: &Doors, keys: &[Strin
     let mut first = plain(doors.cluster[0], ProtocolVersion::RESP2);
     let mut owners: Vec<String> = Vec::new();
     for key in keys {
-        let owner = match first.get::<_, Option<String>>(key) {
+        let owner = match first.get_del::<_, Option<String>>(key) {
             Ok(value) => {
                 assert_eq!(value, None);
                 address(&doors.cluster[0])

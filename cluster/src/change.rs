@@ -650,6 +650,7 @@ pub(crate) mod tests {
                 bus_port: 16379,
                 tls_port: 0,
                 tls_cluster_port: 0,
+                replica_ports: Default::default(),
             },
             zone: String::new(),
             weight: 1,

@@ -62,6 +62,12 @@ impl NodeId {
     pub fn raft_id(&self) -> u64 {
         u64::from_be_bytes(self.0[..8].try_into().expect("an id has 20 bytes"))
     }
+
+    /// The id under which clients see this node's replica port.
+    #[must_use]
+    pub fn replica_id(&self) -> Self {
+        Self(self.0.map(|byte| !byte))
+    }
 }
 
 macro_rules! counter {

@@ -59,5 +59,6 @@ pub use planner::{Limits, Progress, next_steps, progress};
 pub use refusals::Refusals;
 pub use ring::Ring;
 pub use topology::{
-    Address, Directives, NextRule, Node, NodeInfo, NodeState, Settings, Shard, SlotRule, Topology,
+    Address, Directives, NextRule, Node, NodeInfo, NodeState, ReplicaPorts, Settings, Shard, SlotRule,
+    Topology,
 };

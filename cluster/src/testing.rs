@@ -21,6 +21,7 @@ pub fn info(number: u8) -> NodeInfo {
             bus_port: port + 10_000,
             tls_port: 0,
             tls_cluster_port: 0,
+            replica_ports: Default::default(),
         },
         zone: String::new(),
         weight: 1,

@@ -172,6 +172,24 @@ pub struct Address {
     pub tls_port: u16,
     /// Cluster-aware clients that speak TLS; 0 if there is no such port.
     pub tls_cluster_port: u16,
+    /// Clients that read from replicas.
+    pub replica_ports: ReplicaPorts,
+}
+
+/// The ports on which a node presents itself as a replica; 0 if there is no such port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaPorts {
+    /// Without TLS.
+    pub plain: u16,
+    /// With TLS.
+    pub tls: u16,
+}
+
+impl ReplicaPorts {
+    /// The port for a client, by whether it speaks TLS.
+    pub fn for_client(self, tls: bool) -> Option<u16> {
+        Some(if tls { self.tls } else { self.plain }).filter(|port| *port > 0)
+    }
 }
 
 impl Address {
@@ -191,27 +209,37 @@ struct Packed {
     cluster_ports: u32,
     admin_port: u16,
     bus_port: u16,
+    #[serde(with = "Since::<{ codec::REPLICA_PORTS }>")]
+    replica_ports: ReplicaPorts,
 }
 
 impl From<Address> for Packed {
     fn from(address: Address) -> Self {
-        let Address { host, client_port, cluster_port, admin_port, bus_port, tls_port, tls_cluster_port } =
-            address;
+        let Address { admin_port, bus_port, replica_ports, .. } = address;
         let has_tls = codec::in_use() > codec::FIRST;
         let pack = |plain: u16, tls: u16| if has_tls { u32::from(tls) << 16 } else { 0 } | u32::from(plain);
-        let client_ports = pack(client_port, tls_port);
-        let cluster_ports = pack(cluster_port, tls_cluster_port);
-        Self { host, client_ports, cluster_ports, admin_port, bus_port }
+        let client_ports = pack(address.client_port, address.tls_port);
+        let cluster_ports = pack(address.cluster_port, address.tls_cluster_port);
+        Self { host: address.host, client_ports, cluster_ports, admin_port, bus_port, replica_ports }
     }
 }
 
 impl From<Packed> for Address {
     fn from(packed: Packed) -> Self {
-        let Packed { host, client_ports, cluster_ports, admin_port, bus_port } = packed;
+        let Packed { host, client_ports, cluster_ports, admin_port, bus_port, replica_ports } = packed;
         let unpack = |ports: u32| (ports as u16, (ports >> 16) as u16);
         let ((client_port, tls_port), (cluster_port, tls_cluster_port)) =
             (unpack(client_ports), unpack(cluster_ports));
-        Self { host, client_port, cluster_port, admin_port, bus_port, tls_port, tls_cluster_port }
+        Self {
+            host,
+            client_port,
+            cluster_port,
+            admin_port,
+            bus_port,
+            tls_port,
+            tls_cluster_port,
+            replica_ports,
+        }
     }
 }
 
@@ -383,6 +411,7 @@ mod tests {
             bus_port,
             tls_port,
             tls_cluster_port,
+            replica_ports: ReplicaPorts::default(),
         };
         assert_eq!(codec::decode::<Address>(&before).unwrap(), address);
         assert_eq!(codec::encode(&address), before);
@@ -390,5 +419,24 @@ mod tests {
         assert_eq!(codec::decode::<Address>(&codec::encode(&address)).unwrap(), address);
         assert_eq!([true, false].map(|tls| address.cluster_port_for(tls)), [65_535, 7379]);
         assert_eq!(codec::encode_in(codec::FIRST, &address)[1..], before[1..], "it would not be understood");
+    }
+
+    #[test]
+    fn replica_ports_are_written_from_their_format_on() {
+        let without = Address {
+            host: "cache-1".into(),
+            client_port: 6379,
+            cluster_port: 7379,
+            admin_port: 8379,
+            bus_port: 16379,
+            tls_port: 0,
+            tls_cluster_port: 0,
+            replica_ports: ReplicaPorts::default(),
+        };
+        let with = Address { replica_ports: ReplicaPorts { plain: 9379, tls: 0 }, ..without.clone() };
+        let older = codec::REPLICA_PORTS - 1;
+        assert_eq!(codec::encode_in(older, &with), codec::encode_in(older, &without));
+        assert_eq!(codec::decode::<Address>(&codec::encode_in(codec::REPLICA_PORTS, &with)).unwrap(), with);
+        assert_eq!([false, true].map(|tls| with.replica_ports.for_client(tls)), [Some(9379), None]);
     }
 }

@@ -78,7 +78,7 @@ options! {
     [NETWORK] "port" port "RINGFORT_PORT" short;
     /// Port for cluster-aware clients [default: port + 1000]
     [NETWORK] "cluster-port" cluster_port "RINGFORT_CLUSTER_PORT";
-    /// Port for clients that read from replicas, such as 9379 [default: none]
+    /// Port for clients that read from replicas, such as 10379 [default: none]
     [NETWORK] "replica-port" replica_port "RINGFORT_REPLICA_PORT";
     /// HTTP port for metrics, health checks and the console [default: port + 2000]
     [NETWORK] "admin-port" admin_port "RINGFORT_ADMIN_PORT";
@@ -340,6 +340,11 @@ fn options(settings: Settings, config_file: Option<PathBuf>) -> Result<Options, 
     let main = if settings.port > 0 { settings.port } else { settings.tls_port };
     if main == 0 {
         return Err("port 0 disables the plain client port, so a TLS port is required: set --tls-port".into());
+    }
+    if settings.port == 0 && settings.replica_port > 0 {
+        return Err(
+            "with port 0 all clients must use TLS: set --tls-replica-port instead of --replica-port".into()
+        );
     }
     let above = |main: u16, given: u16, by: u16, directive: &str| match given {
         0 if main == 0 => Ok(0),

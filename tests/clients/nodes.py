@@ -23,6 +23,8 @@ from typing import Any
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 CLIENT_PORTS = range(10_000, 11_000)
 CLUSTER_DOOR, ADMIN_DOOR, GUARD, BUS_DOOR = 1_000, 2_000, 3_000, 10_000
+# Where tests put the replica port, which has no default.
+REPLICA_DOOR = 6_000
 START_SECONDS = 60
 # How long a state may take to come about before a test gives up. Nothing is measured by it.
 PATIENCE = 30

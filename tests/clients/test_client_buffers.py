@@ -63,7 +63,7 @@ class Rig:
         """A key that the first node serves ("local"), or that another one does ("remote")."""
         with contextlib.closing(socket.create_connection(self.node.door(CLUSTER_DOOR))) as cluster_port:
             for number in itertools.count():
-                cluster_port.sendall(b"EXISTS key:%d\r\n" % number)
+                cluster_port.sendall(b"PERSIST key:%d\r\n" % number)
                 if cluster_port.recv(1000).startswith(b"-MOVED") == (where == "remote"):
                     return f"key:{number}"
 

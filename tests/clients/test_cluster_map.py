@@ -53,22 +53,25 @@ def test_slots_name_a_primary_for_each_slot_once(doors, port):
     assert {port for _, port, *_ in nodes} == set(doors.cluster_ports)
     assert len({id for _, _, id, *_ in nodes}) == NODES
     assert {primary[1] for _, _, primary, *_ in reply} == set(doors.cluster_ports)
-    for first, last, *nodes in reply:
-        # One slot of each node comes first, and names no other node yet.
-        assert len({id for _, _, id, *_ in nodes}) == (1 if first == last else len(nodes))
 
 
-def test_slots_mention_each_node_as_a_primary_first(port):
-    mentioned = set()
-    for _, _, primary, *replicas in ask(port, "CLUSTER", "SLOTS"):
-        mentioned.add(primary[2])
-        assert {replica[2] for replica in replicas} <= mentioned
+def test_slots_mention_each_node_as_a_primary_first_and_last(port):
+    entries = ask(port, "CLUSTER", "SLOTS")
+    roles = [(node[1], index == 0) for _, _, *nodes in entries for index, node in enumerate(nodes)]
+    assert all(dict(roles).values()) and all(dict(reversed(roles)).values())
 
 
-def test_slots_name_two_places_to_read_from_for_every_slot(port):
-    ranges = ask(port, "CLUSTER", "SLOTS")
-    assert [len(nodes) for _, _, *nodes in ranges] == [2] * len(ranges)
-    assert sum(last - first + 1 for first, last, one, other in ranges if one != other) == SLOTS - NODES
+def test_slots_name_a_replica_for_all_but_two_slots_of_each_node(port):
+    entries = ask(port, "CLUSTER", "SLOTS")
+    replicated = [last - first + 1 for first, last, *nodes in entries if len({node[1] for node in nodes}) == 2]
+    assert sum(replicated) == SLOTS - 2 * NODES
+
+
+def test_the_map_does_not_depend_on_the_name_of_the_client(port):
+    with Connection(("127.0.0.1", port)) as connection:
+        entries = connection("CLUSTER", "SLOTS")
+        assert connection("CLIENT", "SETINFO", "LIB-NAME", "GlidePy") == "OK"
+        assert connection("CLUSTER", "SLOTS") == entries
 
 
 def test_shards_cover_each_slot_once(doors, port):

@@ -25,7 +25,7 @@ def test_a_client_goes_to_another_node_when_its_own_dies(cluster, sentinels):
     host, port = sentinel.discover_master("mymaster")
     [own] = [node for node in cluster.nodes if node.address == (host, port)]
     others = [node for node in cluster.nodes if node is not own]
-    assert sorted(sentinel.discover_slaves("mymaster")) == sorted(node.address for node in others)
+    assert sentinel.discover_slaves("mymaster") == [], "no node has a replica port"
     with redis.Redis(port=others[0].door(SENTINEL_DOOR)[1]) as asked, asked.pubsub() as changes:
         changes.subscribe("+switch-master")
         assert changes.get_message(timeout=10)["type"] == "subscribe"
@@ -53,6 +53,21 @@ def test_the_port_answers_its_questions_only(cluster, sentinels):
             asked.get("key")
         with pytest.raises(redis.ResponseError, match="use SENTINEL"):
             asked.execute_command("SENTINEL", "FAILOVER", "any name")
+
+
+def test_the_port_knows_the_names_of_valkey_and_its_connections(doors):
+    door = doors.cluster.nodes[0].door(SENTINEL_DOOR)
+    with Connection(door) as asked, Connection(door) as other:
+        for new, old, *name in [
+            ("GET-PRIMARY-ADDR-BY-NAME", "GET-MASTER-ADDR-BY-NAME", "mymaster"),
+            ("PRIMARY", "MASTER", "mymaster"),
+            ("PRIMARIES", "MASTERS"),
+        ]:
+            reply = asked("SENTINEL", new, *name)
+            assert isinstance(reply, list) and reply == asked("SENTINEL", old, *name)
+        assert 0 < asked("CLIENT", "ID") != other("CLIENT", "ID")
+        assert asked("CLIENT", "SETNAME", "worker") == "OK"
+        assert (asked("CLIENT", "GETNAME"), other("CLIENT", "GETNAME")) == (b"worker", None)
 
 
 def test_connections_beyond_a_thousand_count_for_maxclients():

@@ -19,12 +19,12 @@ from redis.cluster import RedisCluster
 from redis.retry import Retry
 
 from foreign import running
-from nodes import ADMIN_DOOR, PATIENCE, Cluster, Node, binary, free_port
+from nodes import ADMIN_DOOR, PATIENCE, REPLICA_DOOR, Cluster, Node, binary, free_port
 from writers import Writer, check, stop, writes_flow
 
 SCRIPTS = pathlib.Path(__file__).resolve().parent / "node"
 # How far from a node's client port its ports for TLS are.
-TLS, TLS_CLUSTER = 4_000, 5_000
+TLS, TLS_CLUSTER, TLS_REPLICA = 4_000, 5_000, 7_000
 FILES = {"--tls-cert-file": "node.crt", "--tls-key-file": "node.key", "--tls-ca-cert-file": "ca.crt"}
 
 # Until a node that was started answers.
@@ -110,7 +110,7 @@ def test_clients_are_told_ports_of_the_kind_that_they_use(secure, certificates):
             moved = set()
             for number in range(100):
                 try:
-                    client.get(f"{port}:{number}")
+                    client.persist(f"{port}:{number}")
                 except redis.exceptions.MovedError as error:
                     moved.add(error.port)
             assert moved and moved < expected
@@ -118,6 +118,22 @@ def test_clients_are_told_ports_of_the_kind_that_they_use(secure, certificates):
         holder = connection("CLUSTER", "SHARDS")[0][3][0]
     fields = dict(zip(holder[::2], holder[1::2], strict=True))
     assert fields[b"tls-port"] - fields[b"port"] == TLS_CLUSTER - 1_000
+
+
+def test_replica_ports_are_announced_by_kind_and_behind_a_mapping(certificates):
+    with Cluster(0, arguments=files(certificates)) as cluster:
+        node = cluster.new()
+        plain, encrypted = (node.address[1] + offset for offset in (REPLICA_DOOR, TLS_REPLICA))
+        node.arguments += [*ports(node), "--replica-port", str(plain), "--tls-replica-port", str(encrypted)]
+        node.arguments += ["--cluster-announce-replica-port", "1234"]
+        cluster.start(node)
+        for port, options, announced in [(plain, {}, 1234), (encrypted, shown(certificates), encrypted)]:
+            with redis.Redis("127.0.0.1", port, **options) as client:
+                assert client.role()[0] == b"slave" and client.get("key") is None
+                assert client.cluster("NODES")[f"127.0.0.1:{announced}"]["flags"] == "myself,slave"
+        command = [binary(), "server", "--port", "0", *node.arguments, "--data-dir", cluster.directory / "other"]
+        refused = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        assert refused.returncode != 0 and "set --tls-replica-port" in refused.stderr
 
 
 def test_programs_of_redis_and_openssl_speak_with_a_node(secure, certificates):

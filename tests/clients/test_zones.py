@@ -1,10 +1,12 @@
 """Zones: how nodes report them, and reads from replicas by valkey-glide and by plain clients."""
 
+import contextlib
+
 import glide_sync as glide
 import pytest
 import redis
 
-from nodes import CLUSTER_DOOR, Cluster, Connection
+from nodes import CLUSTER_DOOR, REPLICA_DOOR, Cluster, Connection
 
 ZONES = ("east", "west", "north")
 
@@ -34,7 +36,8 @@ def test_a_node_reports_its_zone_like_valkey(zoned):
     def pairs(flat):
         return dict(zip(flat[::2], flat[1::2], strict=True))
 
-    zones = {node.address[1] + CLUSTER_DOOR: zone.encode() for node, zone in zip(zoned.nodes, ZONES, strict=True)}
+    named = zip(zoned.nodes, ZONES, strict=True)
+    zones = {node.address[1] + offset: zone.encode() for node, zone in named for offset in (0, CLUSTER_DOOR)}
     with Connection(zoned.nodes[1].door(CLUSTER_DOOR)) as connection:
         assert b"\r\navailability_zone:west\r\n" in connection("INFO", "server")
         assert pairs(connection("HELLO", 2))[b"availability_zone"] == b"west"
@@ -69,6 +72,30 @@ def test_glide_reads_from_the_replicas_that_its_mode_names(zoned, keys, mode):
         # A third of the keys has its primary in the zone, and no replica there.
         assert west > len(keys) // 2
         assert mode == "AZ_AFFINITY" or (east, north) == (0, 0)
+
+
+@pytest.mark.parametrize("door", [0, REPLICA_DOOR], ids=["without the replica port", "with it"])
+def test_glide_stays_in_its_zone_although_that_has_only_some_copies(keys, door):
+    with Cluster(0, arguments=("--lease-ms", "5000", "--hot-key-copies", "no")) as cluster:
+        for zone in ZONES:
+            node = cluster.new()
+            node.arguments += ["--zone", zone, "--replica-port", str(door and node.door(door)[1])]
+            cluster.start(node)
+        cluster.until_settled(len(ZONES))
+        with cluster.nodes[0].connect() as connection:
+            assert connection.pipeline([*(["SET", key, key] for key in keys), ["WAIT", 1, 0]])[-1] == 1
+            # redis-py keeps one round-robin index for all slots of a primary.
+            assert len({len(entry) for entry in connection("CLUSTER", "SLOTS")}) == 1
+        configuration = glide.GlideClusterClientConfiguration(
+            [glide.NodeAddress(*cluster.nodes[0].door(CLUSTER_DOOR))],
+            read_from=glide.ReadFrom.AZ_AFFINITY_REPLICAS_AND_PRIMARY,
+            client_az="west",
+            request_timeout=10_000,
+        )
+        with contextlib.closing(glide.GlideClusterClient.create(configuration)) as client:
+            assert [client.get(key) for key in keys] == [key.encode() for key in keys]
+        east, west, north = replica_reads(cluster)
+        assert (east, north) == (0, 0) and west > len(keys) // 5
 
 
 def test_a_plain_client_reads_within_its_zone_and_sees_its_own_writes(zoned, keys):

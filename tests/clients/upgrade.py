@@ -13,7 +13,7 @@ import signal
 import pytest
 
 from console import request
-from nodes import Cluster, Node, binary
+from nodes import REPLICA_DOOR, Cluster, Node, binary
 from writers import Writer, check, stop, writes_flow
 
 RELEASED = pathlib.Path(os.environ["RINGFORT_RELEASED"])
@@ -279,3 +279,15 @@ def test_a_node_that_dies_is_replaced_by_one_of_the_other_release(released):
         released.executable = program
         released.start(node)
         released.until_settled(3)
+
+
+def test_replica_ports_are_announced_once_all_nodes_are_upgraded(released):
+    def announced(node):
+        with node.connect() as call:
+            return call("CLUSTER", "NODES").count(b" slave ")
+
+    for node in released.nodes:
+        assert [announced(other) for other in released.nodes] == [0, 0, 0]
+        node.arguments += ["--replica-port", str(node.door(REPLICA_DOOR)[1])]
+        replace(released, node, binary(), [])
+    released.until("all nodes know all replica ports", lambda: all(announced(node) == 3 for node in released.nodes))

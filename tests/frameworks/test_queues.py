@@ -65,9 +65,9 @@ def check(cluster, added, refused, done):
 def hash_tag(node):
     """A hash tag whose keys a node has."""
     with Connection(node.door(CLUSTER_DOOR)) as connection:
-        # Another node's keys are refused with MOVED.
+        # Another node's keys are refused with MOVED. A read could be forwarded.
         return next(
-            tag for tag in map("{{{}}}".format, itertools.count()) if not isinstance(connection("GET", tag), ErrorReply)
+            tag for tag in map("{{{}}}".format, itertools.count()) if not isinstance(connection("DEL", tag), ErrorReply)
         )
 
 

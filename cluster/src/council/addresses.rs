@@ -11,7 +11,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{Council, network::Request, types::Peer};
-use crate::{ids::Version, topology::NodeInfo};
+use crate::{
+    ids::Version,
+    topology::{Address, NodeInfo},
+};
 
 /// How long the node that had the address first may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
@@ -22,7 +25,9 @@ impl Council {
         let topology = self.topology().load_full();
         let address = &info.address;
         // Earlier releases admitted nodes that share a client port, for example behind a load balancer. These may restart.
-        let is_new = topology.nodes.get(&info.id).is_none_or(|known| known.info.address != *address);
+        let is_new = topology.nodes.get(&info.id).is_none_or(|known| {
+            Address { replica_ports: address.replica_ports, ..known.info.address.clone() } != *address
+        });
         let collides = |other: &&NodeInfo| {
             let shares_port = other.address.bus_port == address.bus_port
                 || (is_new && other.address.client_port == address.client_port)

@@ -208,6 +208,7 @@ fn info(number: usize, incarnation: u64, (weight, zone): &Kind) -> NodeInfo {
             bus_port: 16379,
             tls_port: 0,
             tls_cluster_port: 0,
+            replica_ports: Default::default(),
         },
         zone: zone.clone(),
         weight: *weight,

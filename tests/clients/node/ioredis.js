@@ -84,7 +84,7 @@ await check("cluster", [...clientPorts, ...clusterPorts], (port, equal) =>
 
 await check("strayed", clusterPorts, (port, equal) =>
   plain(port, async (client) => {
-    const replies = await Promise.all(keys.map((key) => client.get(key).catch((error) => error.message)));
+    const replies = await Promise.all(keys.map((key) => client.getdel(key).catch((error) => error.message)));
     const moved = replies.filter((reply) => reply !== null);
     const others = clusterPorts.filter((other) => other !== port);
     equal(new Set(moved.map((message) => message.replace(/^MOVED \d+ /, ""))),

@@ -69,7 +69,7 @@ fn set(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let texts: Vec<_> = args.iter().skip(2).map(String::from_utf8_lossy).collect();
     let pairs: Vec<_> = texts.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect();
     let plan = cx.node.config.plan(&pairs).map_err(|error| CommandError::made(format!("ERR {error}")))?;
-    if plan.slot_rule.is_some() && cx.client.door == PortKind::Cluster {
+    if plan.slot_rule.is_some() && cx.client.door != PortKind::Client {
         return Err(CommandError::other(
             "ERR slot-rule applies to the whole cluster: set it on the client port, not the cluster port",
         ));

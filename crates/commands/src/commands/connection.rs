@@ -168,10 +168,8 @@ fn hello(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         cx.client.speak(version);
         cx.out.resp = version;
     }
-    let mode = match cx.client.door {
-        PortKind::Client => "standalone",
-        PortKind::Cluster => "cluster",
-    };
+    let mode = cx.client.door.mode();
+    let role = if cx.client.door == PortKind::Replica { "slave" } else { "master" };
     let proto = if cx.client.resp3 { 3 } else { 2 };
     let out = &mut *cx.out;
     let pair = |out: &mut super::Reply, name: &str, value: &str| {
@@ -187,7 +185,7 @@ fn hello(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     out.bulk(b"id");
     out.int(cx.client.shared.id as i64);
     pair(out, "mode", mode);
-    pair(out, "role", "master");
+    pair(out, "role", role);
     out.bulk(b"modules");
     out.array(0);
     if !zone.is_empty() {

@@ -100,7 +100,7 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     }
     // Clients of the cluster port ask each node for what it has itself.
     let is_alone = cx.node.topology.load().nodes.len() < 2;
-    if own != [None; 2] && cx.client.door == PortKind::Client && !is_alone {
+    if own != [None; 2] && cx.client.door != PortKind::Cluster && !is_alone {
         cx.later = Some(Later::Info(WholeInfo { text, own, resp: cx.out.resp }));
     } else {
         cx.out.text(&text);
@@ -203,10 +203,7 @@ macro_rules! lines {
 }
 
 fn server(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Result {
-    let mode = match cx.client.door {
-        PortKind::Client => "standalone",
-        PortKind::Cluster => "cluster",
-    };
+    let mode = cx.client.door.mode();
     let tcp_port = cx.client.shared.local.tcp().map_or(cx.node.config.load().port, |local| local.port());
     let uptime = cx.now.boot.saturating_sub(cx.node.started) / 1_000_000_000;
     let config_file = cx.node.config.file().map_or(String::new(), |path| path.display().to_string());
@@ -237,8 +234,8 @@ fn server(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
 
 /// 40 hexadecimal digits that are unique to this incarnation of this node.
 fn run_id(cx: &SessionCx<'_>) -> String {
-    let member = cx.node.member();
-    let hash = blake3::hash(format!("{} {}", member.node, member.incarnation).as_bytes());
+    let (id, incarnation) = (super::cluster::own_id(cx), cx.node.member().incarnation);
+    let hash = blake3::hash(format!("{id} {incarnation}").as_bytes());
     hash.to_hex()[..40].to_owned()
 }
 
@@ -402,7 +399,7 @@ fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
 /// shards are not servers that clients could reach. Each server gets a stream of its own, so the offset is that of the
 /// longest one; without any there is none, because each shard has its own log.
 fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
-    match cx.node.source() {
+    match super::server::upstream(cx) {
         None => lines!(out, "role": "master")?,
         Some(source) => lines!(out,
             "role": "slave",
@@ -414,7 +411,7 @@ fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result
             "slave_read_repl_offset": source.offset,
             "slave_repl_offset": source.offset,
             "slave_priority": 100,
-            "slave_read_only": 0,
+            "slave_read_only": u8::from(cx.client.door == PortKind::Replica),
             "replica_announced": 1,
         )?,
     }

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     clients::PortKind,
     config::{Plan, SOURCE},
+    node::SourceState,
 };
 
 pub(super) const COMMANDS: &[Command] = &[TIME, ROLE, REPLICAOF, SLAVEOF, FAILOVER, MODULE];
@@ -72,10 +73,20 @@ fn time(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// The server whose replica this port claims to be: a node of this cluster for the replica port, else the source of an import.
+pub(super) fn upstream(cx: &SessionCx<'_>) -> Option<SourceState> {
+    if cx.client.door != PortKind::Replica {
+        return cx.node.source();
+    }
+    let (host, port) = super::cluster::followed_address(cx);
+    // Each shard has its own log, so a node has no single offset.
+    Some(SourceState { host, port, is_linked: cx.node.lease.holds(cx.now.boot), offset: 0 })
+}
+
 /// Every node takes writes, wherever their keys live. Its replicas are the Redis and Valkey servers that follow it, not the
 /// copies of its shards.
 fn role(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
-    if let Some(source) = cx.node.source() {
+    if let Some(source) = upstream(cx) {
         cx.out.array(5);
         cx.out.bulk(b"slave");
         cx.out.bulk(source.host.as_bytes());
@@ -101,7 +112,7 @@ fn role(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
 
 /// The council notes the source; one node does the work (`server/following.rs`).
 fn replicaof(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    if cx.client.door == PortKind::Cluster {
+    if cx.client.door != PortKind::Client {
         return Err(CommandError::other("ERR REPLICAOF not allowed in cluster mode."));
     }
     let source = if is(args.at(1), "no") && is(args.at(2), "one") {

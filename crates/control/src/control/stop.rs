@@ -3,7 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use ringfort_cluster::{
-    Change, Epoch, NodeInfo, NodeState, Shard, ShardId, Topology, Verdict,
+    Change, Epoch, NodeInfo, NodeState, ReplicaPorts, Shard, ShardId, Topology, Verdict, codec,
     events::Kind,
     handover::{has_successor, receivers, stays},
     host::mistake,
@@ -165,15 +165,21 @@ impl Control {
         loop {
             let topology = self.council.topology().load_full();
             let member = self.node.member();
-            let info = NodeInfo { incarnation: member.incarnation, ..self.info.clone() };
+            let mut info = NodeInfo { incarnation: member.incarnation, ..self.info.clone() };
+            if !topology.supports(codec::REPLICA_PORTS) {
+                // The topology cannot hold them yet. They are announced when the format is raised.
+                info.address.replica_ports = ReplicaPorts::default();
+            }
             let is_other = |node: &ringfort_cluster::Node| {
                 node.info.member() == member && (node.leaving || node.info != info)
             };
             if topology.nodes.get(&member.node).is_some_and(is_other) {
                 match self.council.propose(Change::Admit(info)).await {
-                    Ok(_) => tracing::info!("the cluster has recorded that the shutdown was cancelled"),
+                    Ok(_) => {
+                        tracing::info!("the cluster has recorded this node's address, and that it stays")
+                    }
                     Err(error) => {
-                        tracing::debug!(%error, "the cluster has not yet recorded that the shutdown was cancelled");
+                        tracing::debug!(%error, "the cluster has not yet recorded that this node stays");
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
                 }

@@ -304,6 +304,7 @@ mod tests {
             bus_port: port,
             tls_port: 0,
             tls_cluster_port: 0,
+            replica_ports: Default::default(),
         };
         tokio::spawn(answer_late(listener, Duration::from_millis(100)));
         let calls = Calls::new(Arc::new(Bus::new(NodeId([1; 20]), "")));

@@ -219,8 +219,16 @@ mod tests {
         let bus_port = listener.local_addr().unwrap().port();
         let host = "127.0.0.1".to_owned();
         let (client_port, cluster_port, admin_port, tls_port, tls_cluster_port) = Default::default();
-        let address =
-            Address { host, client_port, cluster_port, admin_port, bus_port, tls_port, tls_cluster_port };
+        let address = Address {
+            host,
+            client_port,
+            cluster_port,
+            admin_port,
+            bus_port,
+            tls_port,
+            tls_cluster_port,
+            replica_ports: Default::default(),
+        };
         let greeted = Rc::new(Cell::new(0));
         let counted = Rc::clone(&greeted);
         let serve = tokio::task::spawn_local(async move {

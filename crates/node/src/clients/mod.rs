@@ -45,6 +45,19 @@ pub enum PortKind {
     Client,
     /// Cluster-aware clients: requests for other nodes are answered with MOVED.
     Cluster,
+    /// Clients that read from replicas: reads use this node's copies or are forwarded, and writes are refused.
+    Replica,
+}
+
+impl PortKind {
+    /// The mode of the server in HELLO and INFO. Some Sentinel clients turn into cluster clients if a replica says
+    /// `cluster`, and cluster clients do not ask replicas.
+    pub fn mode(self) -> &'static str {
+        match self {
+            Self::Client | Self::Replica => "standalone",
+            Self::Cluster => "cluster",
+        }
+    }
 }
 
 /// What becomes of replies: CLIENT REPLY.
@@ -123,7 +136,7 @@ pub struct Client {
     pub no_touch: bool,
     /// It has asked for CLIENT SYNC-WRITES.
     pub asks_for_sync: bool,
-    /// On the cluster door, it reads from replicas: READONLY.
+    /// It has sent READONLY on a port that the cluster map may name as a replica.
     pub readonly: bool,
     /// The connection closes once its output is sent.
     pub closing: bool,

@@ -125,11 +125,15 @@ impl Audience {
         self.here.len() + self.elsewhere.iter().map(|(_, count)| *count as usize).sum::<usize>()
     }
 
-    /// The subscribers that a client of this port is told of: on the cluster port, only those of this node.
+    /// The subscribers that a client of this port is told of: on the client port, all. Cluster clients add up the counts of all
+    /// addresses, so the cluster port and the replica port divide the subscribers of this node between them.
     fn len_on(&self, port: PortKind) -> usize {
+        let on_replica_port =
+            || self.here.values().filter(|mailbox| mailbox.port == PortKind::Replica).count();
         match port {
             PortKind::Client => self.len(),
-            PortKind::Cluster => self.here.len(),
+            PortKind::Cluster => self.here.len() - on_replica_port(),
+            PortKind::Replica => on_replica_port(),
         }
     }
 }
@@ -334,7 +338,7 @@ impl PubSub {
         let audiences = &lock(&self.tables).audiences[kind as usize];
         match port {
             PortKind::Client => audiences.len(),
-            PortKind::Cluster => audiences.values().filter(|audience| !audience.here.is_empty()).count(),
+            _ => audiences.values().filter(|audience| audience.len_on(port) > 0).count(),
         }
     }
 
@@ -430,7 +434,7 @@ impl Tables {
             audience.elsewhere.iter().for_each(|(other, _)| node(*other));
             let mut posts = [None, None];
             let is_reached =
-                |mailbox: &&Arc<Mailbox>| reach == Reach::All || mailbox.port == PortKind::Client;
+                |mailbox: &&Arc<Mailbox>| reach == Reach::All || mailbox.port != PortKind::Cluster;
             for mailbox in audience.here.values().filter(is_reached) {
                 let is_push = mailbox.client.resp.load(Relaxed) == 3;
                 let post = posts[usize::from(is_push)]

@@ -12,6 +12,7 @@ mod order;
 mod output;
 mod queue;
 mod replicas;
+mod roles;
 mod script_group;
 mod scripts;
 mod short;
@@ -679,6 +680,9 @@ impl Session {
                  this context"
             )));
         }
+        if self.client.door == PortKind::Replica && command.flags.has(Flags::WRITE) {
+            return Err(self.refuse_write(command, seen.args, router));
+        }
         // As in Redis, PING tells that something is wrong, too.
         if router.stops_writes() && (command.may_write() || command.name == "ping") {
             return Err(NOT_SAVED);
@@ -783,7 +787,7 @@ impl Session {
         let waits = command.waits(args);
         // Changes wake waiting clients only at the primary, so no command waits at a replica.
         let replica =
-            self.client.readonly && command.flags.has(Flags::READONLY) && !waits && !self.is_watching();
+            self.reads_replicas() && command.flags.has(Flags::READONLY) && !waits && !self.is_watching();
         let mut request = Request { replica, waits, ..self.request(command, args) };
         if waits {
             // By the time that there is data, the user may not be allowed to have it any more.
@@ -810,6 +814,9 @@ impl Session {
             return false;
         }
         let keys = seen.key.map_or_else(|| router.keys(command, args), |key| smallvec![key]);
+        if self.relays_read(&request, &keys, router) {
+            request.port = PortKind::Client;
+        }
         if self.client.tracking.is_some() {
             self.note_reads(&[request], router);
         }
@@ -911,7 +918,9 @@ impl Session {
         };
         match place {
             place if router.must_queue(self.key, request, keys, place) => Ok(Place::Wait),
-            Place::Peer(owner) if is_for_cluster => Err(router.moved(keys, owner, self.client.tls)),
+            Place::Peer(owner) if request.port == PortKind::Cluster => {
+                Err(router.moved(keys, owner, self.client.tls))
+            }
             place => Ok(place),
         }
     }

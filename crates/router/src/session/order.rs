@@ -133,7 +133,7 @@ impl Session {
     /// The position of the next request, which has these keys.
     pub(super) fn position(&self, request: &Request<'_>, keys: &[Key<'_>], router: &mut Router) -> Position {
         let Request { command, args, db, .. } = *request;
-        let Some(mut kind) = Kind::of(command).filter(|_| self.client.door == PortKind::Client) else {
+        let Some(mut kind) = Kind::of(command).filter(|_| self.client.door != PortKind::Cluster) else {
             return Position::default();
         };
         let mut shards = keys.iter().map(|key| router.node().store.shard_of(key.slot));

@@ -22,6 +22,7 @@ impl Session {
         let client = &self.client;
         let is_plain = client.authenticated && client.replies == Replies::On && client.mailbox.is_none();
         is_plain
+            && client.door != PortKind::Replica
             && !self.is_queueing()
             && self.backlog.is_empty()
             && self.group.is_none()

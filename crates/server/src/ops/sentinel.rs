@@ -3,15 +3,20 @@
 //! Clients that know Sentinel ask it for the address of a master by name, and ask again when they have lost it. Here any
 //! node serves every key, so each name stands for one of the nodes that are well, and all nodes say the same
 //! ([`chosen`]). So such a client leaves a dead node by itself, with nothing between it and the cluster.
+//!
+//! Clients check that a replica says `slave`, so only replica ports are named as replicas.
 
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicI64, Ordering},
+    },
     time::Duration,
 };
 
-use ringfort_cluster::{Node as Member, NodeState, Topology};
+use ringfort_cluster::{Node as Member, NodeId, NodeState, Topology};
 use ringfort_protocol::{
     Args, Limits, Parsed, Parser, Resp,
     glob::{Case, matches},
@@ -69,6 +74,10 @@ type Address = (String, u16);
 struct Sentinel {
     ops: Arc<Ops>,
     port: u16,
+    /// Its clients speak TLS.
+    is_tls: bool,
+    /// The id of the next connection.
+    next_id: AtomicI64,
     /// For which node each name stood that was asked for.
     masters: Mutex<BTreeMap<String, Address>>,
     changes: broadcast::Sender<String>,
@@ -78,7 +87,14 @@ struct Sentinel {
 pub async fn serve(ops: Arc<Ops>, listener: TcpListener, identity: Option<Arc<Identity>>) {
     let port = listener.local_addr().map_or(0, |address| address.port());
     let changes = broadcast::Sender::new(MASTERS_LIMIT);
-    let sentinel = Arc::new(Sentinel { ops, port, masters: Mutex::default(), changes });
+    let sentinel = Arc::new(Sentinel {
+        ops,
+        port,
+        is_tls: identity.is_some(),
+        next_id: 1.into(),
+        masters: Mutex::default(),
+        changes,
+    });
     let places = Arc::new(Semaphore::new(ASKERS_LIMIT));
     tasks::control("sentinel", Arc::clone(&sentinel).watch());
     loop {
@@ -122,6 +138,9 @@ fn address(node: &Member) -> Address {
 
 /// A connection.
 struct Asker {
+    id: i64,
+    /// Set by CLIENT SETNAME.
+    name: Vec<u8>,
     reply: Reply,
     /// What it has subscribed to.
     channels: Vec<Vec<u8>>,
@@ -181,8 +200,16 @@ impl Sentinel {
         }
         socket.set_nodelay(true)?;
         let (peer, waits) = (Endpoint::Tcp(socket.peer_addr()?), Duration::ZERO);
-        let mut asker =
-            Asker { reply: Reply::new(Resp::V2), channels: Vec::new(), closes: false, peer, waits };
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut asker = Asker {
+            id,
+            name: Vec::new(),
+            reply: Reply::new(Resp::V2),
+            channels: Vec::new(),
+            closes: false,
+            peer,
+            waits,
+        };
         let greeting = tokio::time::timeout(GREETING_LIMIT, Connection::accept(socket, identity)).await;
         let mut stream = greeting.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         if let Some(node) = self.node() {
@@ -260,7 +287,8 @@ impl Sentinel {
                 }
             }
             b"hello" => self.hello(asker, args),
-            b"client" | b"select" => out.ok(),
+            b"client" => asker.client(args),
+            b"select" => out.ok(),
             b"command" => out.array(0),
             b"role" => {
                 out.array(2);
@@ -309,7 +337,7 @@ impl Sentinel {
             return asker.reply.error(&error);
         }
         let out = &mut asker.reply;
-        out.map(6);
+        out.map(7);
         for (name, value) in
             [("server", "redis"), ("version", REDIS_VERSION), ("mode", "sentinel"), ("role", "sentinel")]
         {
@@ -318,6 +346,8 @@ impl Sentinel {
         }
         out.bulk(b"proto");
         out.int(if out.resp == Resp::V3 { 3 } else { 2 });
+        out.bulk(b"id");
+        out.int(asker.id);
         out.bulk(b"modules");
         out.array(0);
     }
@@ -330,14 +360,37 @@ impl Sentinel {
             self.port,
             masters.len()
         );
-        let others = self.node().map_or(0, |node| node.topology.load().nodes.len());
+        let topology = self.node().map(|node| node.topology.load_full());
+        let sentinels = topology.as_ref().map_or(0, |topology| topology.nodes.len());
         for (number, (name, (host, port))) in masters.iter().enumerate() {
+            let count =
+                |topology: &Arc<Topology>| Some(self.replicas(topology, chosen(topology, name)?).len());
+            let replicas = topology.as_ref().and_then(count).unwrap_or(0);
             text.push_str(&format!(
-                "master{number}:name={name},status=ok,address={host}:{port},slaves={},sentinels={others}\r\n",
-                others.saturating_sub(1)
+                "master{number}:name={name},status=ok,address={host}:{port},slaves={replicas},sentinels={sentinels}\r\n"
             ));
         }
         text
+    }
+
+    /// The ids and addresses of the replica ports of all living nodes but `master`.
+    fn replicas(&self, topology: &Topology, master: &Member) -> Vec<(NodeId, Address)> {
+        let replica = |node: &Member| {
+            let address = &node.info.address;
+            let port = address.replica_ports.for_client(self.is_tls)?;
+            Some((node.info.id.replica_id(), (address.host.clone(), port)))
+        };
+        others(topology, master.info.id).filter_map(replica).collect()
+    }
+
+    fn describe_master(&self, out: &mut Reply, topology: &Topology, name: &str, master: &Member) {
+        let mut fields = description(name.to_owned(), address(master), master.info.id, "master");
+        fields.extend([
+            ("num-slaves", self.replicas(topology, master).len().to_string()),
+            ("num-other-sentinels", others(topology, master.info.id).count().to_string()),
+            ("quorum", "1".to_owned()),
+        ]);
+        write_fields(out, &fields);
     }
 
     fn sentinel(&self, out: &mut Reply, args: Args<'_>) {
@@ -354,34 +407,26 @@ impl Sentinel {
                 masters.insert(name.clone(), address(master));
             }
         }
-        let is_well = |node: &&Member| node.state == NodeState::Alive;
-        let others = |without: &Member| -> Vec<&Member> {
-            let id = without.info.id;
-            topology.nodes.values().filter(is_well).filter(|node| node.info.id != id).collect()
-        };
         match (&args.get(1).unwrap_or_default().to_ascii_lowercase()[..], asked) {
             (b"myid", _) => out.bulk(node.id.to_string().as_bytes()),
-            (b"masters", _) => {
+            (b"masters" | b"primaries", _) => {
                 let masters = lock(&self.masters);
                 let known: Vec<_> =
                     masters.keys().filter_map(|name| Some((name.clone(), chosen(&topology, name)?))).collect();
                 out.array(known.len());
-                known.iter().for_each(|(name, master)| describe(out, name, master, "master", others(master).len()));
+                known.iter().for_each(|(name, master)| self.describe_master(out, &topology, name, master));
             }
-            (b"get-master-addr-by-name", Some((_, master))) => {
+            (b"get-master-addr-by-name" | b"get-primary-addr-by-name", Some((_, master))) => {
                 let (host, port) = address(master);
                 out.array(2);
                 out.bulk(host.as_bytes());
                 out.bulk(port.to_string().as_bytes());
             }
-            (b"master", Some((name, master))) => describe(out, name, master, "master", others(master).len()),
+            (b"master" | b"primary", Some((name, master))) => self.describe_master(out, &topology, name, master),
             (b"slaves" | b"replicas", Some((_, master))) => {
-                let others = others(master);
-                out.array(others.len());
-                for other in others {
-                    let (host, port) = address(other);
-                    describe(out, &format!("{host}:{port}"), other, "slave", 0);
-                }
+                let replicas = self.replicas(&topology, master);
+                out.array(replicas.len());
+                replicas.into_iter().for_each(|(id, replica)| describe_replica(out, id, replica, master));
             }
             (b"sentinels", Some(_)) => {
                 let own = topology.nodes.get(&node.id).map_or(0, |own| own.info.address.client_port);
@@ -391,8 +436,7 @@ impl Sentinel {
                     0 => self.port.wrapping_sub(listening),
                     announced => announced.wrapping_sub(own),
                 };
-                let others: Vec<_> =
-                    topology.nodes.values().filter(is_well).filter(|other| other.info.id != node.id).collect();
+                let others: Vec<_> = others(&topology, node.id).collect();
                 out.array(others.len());
                 for other in others {
                     // All nodes have it as far above the port for clients.
@@ -418,23 +462,33 @@ impl Sentinel {
     }
 }
 
-/// A node as Sentinel describes a master or a replica.
-fn describe(out: &mut Reply, name: &str, node: &Member, role: &str, others: usize) {
-    let (host, port) = address(node);
-    let mut fields = vec![
-        ("name", name.to_owned()),
+/// The living nodes except one.
+fn others(topology: &Topology, except: NodeId) -> impl Iterator<Item = &Member> {
+    topology.nodes.values().filter(move |node| node.state == NodeState::Alive && node.info.id != except)
+}
+
+/// The fields that masters and replicas have in common.
+fn description(name: String, (host, port): Address, id: NodeId, role: &str) -> Vec<(&'static str, String)> {
+    vec![
+        ("name", name),
         ("ip", host),
         ("port", port.to_string()),
-        ("runid", node.info.id.to_string()),
+        ("runid", id.to_string()),
         ("flags", role.to_owned()),
         ("role-reported", role.to_owned()),
-        ("num-slaves", others.to_string()),
-        ("num-other-sentinels", others.to_string()),
-        ("quorum", "1".to_owned()),
-    ];
-    if role == "slave" {
-        fields.push(("master-link-status", "ok".to_owned()));
-    }
+    ]
+}
+
+fn describe_replica(out: &mut Reply, id: NodeId, replica: Address, master: &Member) {
+    let (host, port) = address(master);
+    let mut fields = description(format!("{}:{}", replica.0, replica.1), replica, id, "slave");
+    fields.extend([
+        ("master-link-status", "ok".to_owned()),
+        ("master-host", host),
+        ("master-port", port.to_string()),
+        ("slave-priority", "100".to_owned()),
+        ("slave-repl-offset", "0".to_owned()),
+    ]);
     write_fields(out, &fields);
 }
 
@@ -447,6 +501,20 @@ fn write_fields(out: &mut Reply, fields: &[(&str, String)]) {
 }
 
 impl Asker {
+    /// CLIENT. Options that clients set when they connect are accepted, and have no effect.
+    fn client(&mut self, args: Args<'_>) {
+        match (&args.get(1).unwrap_or_default().to_ascii_lowercase()[..], args.get(2)) {
+            (b"id", _) => self.reply.int(self.id),
+            (b"getname", _) if self.name.is_empty() => self.reply.null(),
+            (b"getname", _) => self.reply.bulk(&self.name),
+            (b"setname", Some(name)) => {
+                self.name = name.to_vec();
+                self.reply.ok();
+            }
+            _ => self.reply.ok(),
+        }
+    }
+
     fn subscribe(&mut self, args: Args<'_>) {
         let word = args.at(0).to_ascii_lowercase();
         for channel in args.iter().skip(1) {

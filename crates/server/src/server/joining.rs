@@ -216,6 +216,7 @@ pub(super) fn addresses(join: &[String]) -> Result<Vec<Address>, StartError> {
                 bus_port,
                 tls_port: 0,
                 tls_cluster_port: 0,
+                replica_ports: Default::default(),
             });
         }
     }

@@ -132,6 +132,7 @@ impl Listeners {
         let doors = [
             (PortKind::Client, options.port, "clients", "port"),
             (PortKind::Cluster, options.cluster_port, "cluster-aware clients", "cluster-port"),
+            (PortKind::Replica, options.settings.replica_port, "reads from replicas", "replica-port"),
         ];
         let plain = shared(addresses, options.threads, &doors)?.into_iter();
         let as_clients = |(door, listener)| (door, Listener::Tcp(listener));
@@ -140,6 +141,12 @@ impl Listeners {
         let doors = [
             (PortKind::Client, options.tls_port, "TLS clients", "tls-port"),
             (PortKind::Cluster, options.tls_cluster_port, "cluster-aware TLS clients", "tls-cluster-port"),
+            (
+                PortKind::Replica,
+                options.settings.tls_replica_port,
+                "TLS reads from replicas",
+                "tls-replica-port",
+            ),
         ];
         let tls = match options.greets_by_tls() {
             true => shared(addresses, handshakes::threads(options.threads), &doors)?,

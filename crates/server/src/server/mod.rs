@@ -137,7 +137,7 @@ impl Options {
 
     /// Whether clients can speak TLS.
     fn greets_by_tls(&self) -> bool {
-        self.tls_port > 0 || self.tls_cluster_port > 0
+        self.tls_port > 0 || self.tls_cluster_port > 0 || self.settings.tls_replica_port > 0
     }
 }
 

@@ -6,6 +6,10 @@
 //! If a shard has no primary because its node has just died, the map names the node that will most likely be its next
 //! one. A gap would be worse for every client: some fail at once for slots that the map lacks, and others pick a random
 //! node. The named node holds requests until the shard has a primary, and then serves them or replies with MOVED.
+//!
+//! A node is the primary of some slots and a replica of others, while in Redis Cluster an address has one role. So the map
+//! names a node by its cluster port as a primary, and by its replica port as a replica. A node without a replica port has both
+//! roles at its cluster port; [`slots`](super::slots) limits the harm.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,18 +17,39 @@ use std::{
     ops::RangeInclusive,
 };
 
-use ringfort_cluster::{NodeId, Shard, Topology};
+use ringfort_cluster::{Address, NodeId, Shard, Topology};
 
 use super::{highest_epoch, is_alive};
+use crate::clients::PortKind;
 
 /// The map at one moment, as one client sees it.
 pub(super) struct Map<'t> {
     topology: &'t Topology,
-    me: NodeId,
+    /// The port to which the client is connected.
+    me: Endpoint,
     /// The address that the client has connected to.
     dialled: SocketAddr,
     /// The client speaks TLS.
     tls: bool,
+}
+
+/// One port of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Endpoint {
+    pub(super) node: NodeId,
+    pub(super) port: PortKind,
+}
+
+impl Endpoint {
+    /// The port by which a node is named as a primary.
+    pub(super) fn primary(node: NodeId) -> Self {
+        Self { node, port: PortKind::Cluster }
+    }
+
+    /// The id that clients see.
+    pub(super) fn id(self) -> NodeId {
+        if self.port == PortKind::Replica { self.node.replica_id() } else { self.node }
+    }
 }
 
 /// A range of slots that the same nodes serve.
@@ -73,8 +98,8 @@ impl Range {
 }
 
 impl<'t> Map<'t> {
-    /// The map of `topology` for a client that is connected to node `me` at the address `dialled`, by TLS or not.
-    pub(super) fn new(topology: &'t Topology, me: NodeId, dialled: SocketAddr, tls: bool) -> Self {
+    /// The map of `topology` for a client that is connected to `me` at the address `dialled`, by TLS or not.
+    pub(super) fn new(topology: &'t Topology, me: Endpoint, dialled: SocketAddr, tls: bool) -> Self {
         Self { topology, me, dialled, tls }
     }
 
@@ -95,62 +120,31 @@ impl<'t> Map<'t> {
         ranges
     }
 
-    /// All slots, ordered so that every node which is a primary appears as one before it appears as a replica.
-    ///
-    /// Here a node is the primary of some slots and a replica of others, which never happens in Redis Cluster. redis-py
-    /// keeps only the first role that it reads for a node, and its FLUSHALL and SCAN skip replicas. So the list begins
-    /// with one slot of each such node. The replicas of that slot must not be named yet. If it has any, the node itself
-    /// is listed in their place: it serves reads, too, and the slot does not seem to lack a copy.
-    pub(super) fn ranges_primaries_first(&self) -> Vec<Range> {
-        let mut ranges = self.ranges();
-        let replicas: BTreeSet<NodeId> = ranges.iter().flat_map(Range::readable).collect();
-        let mut first: Vec<Range> = Vec::new();
-        for range in &mut ranges {
-            let is_named = first.iter().any(|other| other.primary == range.primary);
-            if !is_named && replicas.contains(&range.primary) {
-                let (start, end) = (*range.slots.start(), *range.slots.end());
-                let itself = range.readable().next().map(|_| (range.primary, Health::Online));
-                let replicas = itself.into_iter().collect();
-                first.push(Range { slots: start..=start, primary: range.primary, replicas });
-                range.slots = start + 1..=end;
-            }
-        }
-        first.extend(ranges.into_iter().filter(|range| !range.slots.is_empty()));
-        first
+    /// The port by which a node is named as a replica.
+    pub(super) fn replica(&self, node: NodeId) -> Endpoint {
+        let port = self.announced(&node).and_then(|address| address.replica_ports.for_client(self.tls));
+        Endpoint { node, port: if port.is_some() { PortKind::Replica } else { PortKind::Cluster } }
     }
 
-    /// All slots in order. Each range has all nodes as its replicas that replicate any shard of its primary.
-    ///
-    /// valkey-glide keeps one list of replicas for each primary, and one role for each address. So it gets these lists, with the
-    /// [client ports](Self::client_endpoint) of the replicas. There a node reads from its own replica if it has one, and
-    /// forwards the read otherwise.
-    pub(super) fn ranges_with_common_replicas(&self) -> Vec<Range> {
-        let mut ranges = self.ranges();
-        let mut common: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-        ranges.iter().for_each(|range| common.entry(range.primary).or_default().extend(range.readable()));
-        ranges.dedup_by(|later, earlier| {
-            let is_same = later.primary == earlier.primary;
-            if is_same {
-                earlier.slots = *earlier.slots.start()..=*later.slots.end();
-            }
-            is_same
-        });
-        for range in &mut ranges {
-            range.replicas = common[&range.primary].iter().map(|node| (*node, Health::Online)).collect();
-        }
-        ranges
+    /// The cluster ports and the replica ports of all nodes.
+    pub(super) fn members(&self) -> impl Iterator<Item = Endpoint> {
+        let nodes = || self.topology.nodes.keys().copied();
+        let replicas = nodes().map(|node| self.replica(node));
+        nodes().map(Endpoint::primary).chain(replicas.filter(|replica| replica.port == PortKind::Replica))
     }
 
-    /// Like [`Map::endpoint`], with the port for any client.
-    pub(super) fn client_endpoint(&self, node: &NodeId) -> (String, u16) {
-        let (host, port) = self.endpoint(node);
-        let address = self.topology.nodes.get(node).map(|node| &node.info.address);
-        (
-            host,
-            address.map_or(port, |address| {
-                if self.tls && address.tls_port > 0 { address.tls_port } else { address.client_port }
-            }),
-        )
+    /// The primary under which a node's replica port is listed where only one can be named: the next one by id, preferably
+    /// one whose slots the node replicates. This spreads the replica ports over the primaries.
+    pub(super) fn followed(&self, ranges: &[Range], node: NodeId) -> NodeId {
+        let rank = |range: &&Range| {
+            let is_held = range.replicas.iter().any(|replica| replica.0 == node);
+            (!is_held, range.primary == node, range.primary < node, range.primary)
+        };
+        ranges.iter().min_by_key(rank).map_or(node, |range| range.primary)
+    }
+
+    fn announced(&self, node: &NodeId) -> Option<&Address> {
+        self.topology.nodes.get(node).map(|node| &node.info.address)
     }
 
     /// The zone of a node, if it has one.
@@ -176,7 +170,7 @@ impl<'t> Map<'t> {
         }
         let in_sync = shard.in_sync.iter().filter(|member| self.topology.is_alive(**member));
         let holders = shard.replicas.iter().filter(|node| is_alive(self.topology, node));
-        in_sync.map(|member| member.node).chain(holders.copied()).next().unwrap_or(self.me)
+        in_sync.map(|member| member.node).chain(holders.copied()).next().unwrap_or(self.me.node)
     }
 
     fn replicas(&self, shard: &Shard, primary: NodeId) -> Vec<(NodeId, Health)> {
@@ -192,69 +186,86 @@ impl<'t> Map<'t> {
         replicas
     }
 
-    /// Host and cluster port of a node; the port for TLS if the client speaks it. If a node listens on all addresses and
+    /// Host and number of a port; the number for TLS if the client speaks it. If a node listens on all addresses and
     /// announces none, the host is the one that the client has connected to.
-    pub(super) fn endpoint(&self, node: &NodeId) -> (String, u16) {
-        let address = self.topology.nodes.get(node).map(|node| &node.info.address);
-        let dialled = || self.dialled.ip().to_canonical().to_string();
-        match address {
-            None => (dialled(), self.dialled.port()),
-            Some(address) => {
-                let is_real = !matches!(address.host.as_str(), "" | "0.0.0.0" | "::" | "*");
-                let host = if is_real { address.host.clone() } else { dialled() };
-                (host, address.cluster_port_for(self.tls))
-            }
+    pub(super) fn address(&self, endpoint: Endpoint) -> (String, u16) {
+        let host = self.announced(&endpoint.node).map(|address| address.host.clone());
+        let host = host.filter(|host| !matches!(host.as_str(), "" | "0.0.0.0" | "::" | "*"));
+        let (port, tls_port) = self.ports(endpoint);
+        let port = if self.tls && tls_port > 0 { tls_port } else { port };
+        (host.unwrap_or_else(|| self.dialled.ip().to_canonical().to_string()), port)
+    }
+
+    /// The numbers of a port. The first is for any client, and is the one for TLS if there is no other. The second is for
+    /// TLS, or 0. A port that is not announced is the one that the client has connected to.
+    pub(super) fn ports(&self, endpoint: Endpoint) -> (u16, u16) {
+        let ports = self.announced(&endpoint.node).map(|address| match endpoint.port {
+            PortKind::Client => (address.client_port, address.tls_port),
+            PortKind::Cluster => (address.cluster_port, address.tls_cluster_port),
+            PortKind::Replica => (address.replica_ports.plain, address.replica_ports.tls),
+        });
+        match ports {
+            None | Some((0, 0)) => (self.dialled.port(), 0),
+            Some((0, tls)) => (tls, tls),
+            Some(ports) => ports,
         }
     }
 
-    /// The cluster ports of a node, for any client and for TLS; 0 if there is none for TLS.
-    pub(super) fn ports(&self, node: &NodeId) -> (u16, u16) {
-        let address = self.topology.nodes.get(node).map(|node| &node.info.address);
-        address.map_or((self.dialled.port(), 0), |address| (address.cluster_port, address.tls_cluster_port))
+    /// Whether this client can use a port: one that speaks TLS needs a port for TLS.
+    pub(super) fn is_usable(&self, endpoint: Endpoint) -> bool {
+        !self.tls || self.ports(endpoint).1 > 0
     }
 
     /// The lines of CLUSTER NODES.
     pub(super) fn node_lines(&self) -> Vec<String> {
         let mut slots: BTreeMap<NodeId, Vec<RangeInclusive<u16>>> = BTreeMap::new();
-        for range in self.ranges() {
+        let ranges = self.ranges();
+        for range in &ranges {
             let of_node = slots.entry(range.primary).or_default();
             match of_node.last_mut() {
                 // Joins ranges that differ only in their replicas.
                 Some(last) if *last.end() + 1 == *range.slots.start() => {
                     *last = *last.start()..=*range.slots.end();
                 }
-                _ => of_node.push(range.slots),
+                _ => of_node.push(range.slots.clone()),
             }
         }
-        // A node that was removed from the cluster still lists itself, for clients that are connected to it.
-        let stranger = (!self.topology.nodes.contains_key(&self.me)).then_some(self.me);
-        let nodes = self.topology.nodes.keys().copied().chain(stranger);
-        nodes.map(|node| self.line(&node, None, slots.get(&node).map_or(&[], Vec::as_slice))).collect()
+        // A port that the topology lacks still lists itself, for clients that are connected to it: its node was removed, or
+        // has not announced its replica port yet.
+        let is_listed = self.members().any(|member| member.id() == self.me.id());
+        let line = |endpoint: Endpoint| match endpoint.port {
+            PortKind::Replica => self.line(endpoint, Some(self.followed(&ranges, endpoint.node)), &[]),
+            _ => self.line(endpoint, None, slots.get(&endpoint.node).map_or(&[], Vec::as_slice)),
+        };
+        self.members().chain((!is_listed).then_some(self.me)).map(line).collect()
     }
 
-    /// The lines of CLUSTER REPLICAS.
+    /// The lines of CLUSTER REPLICAS: the replica ports that CLUSTER NODES lists under `primary`, and the nodes without such
+    /// a port that replicate any of its slots.
     pub(super) fn replica_lines(&self, primary: NodeId) -> Vec<String> {
         let ranges = self.ranges();
         let of_primary = ranges.iter().filter(|range| range.primary == primary);
-        let mut replicas: Vec<NodeId> =
+        let holders: BTreeSet<NodeId> =
             of_primary.flat_map(|range| range.replicas.iter().map(|replica| replica.0)).collect();
-        replicas.sort_unstable();
-        replicas.dedup();
-        let line = |node: &NodeId| self.line(node, Some(primary), &[]).trim_end().to_owned();
-        replicas.iter().map(line).collect()
+        let is_listed = |replica: &Endpoint| match replica.port {
+            PortKind::Replica => self.followed(&ranges, replica.node) == primary,
+            _ => holders.contains(&replica.node),
+        };
+        let replicas = self.topology.nodes.keys().map(|node| self.replica(*node)).filter(is_listed);
+        replicas.map(|replica| self.line(replica, Some(primary), &[]).trim_end().to_owned()).collect()
     }
 
-    fn line(&self, node: &NodeId, primary: Option<NodeId>, slots: &[RangeInclusive<u16>]) -> String {
-        let (host, port) = self.endpoint(node);
-        let bus_port = self.topology.nodes.get(node).map_or(0, |node| node.info.address.bus_port);
-        let myself = if *node == self.me { "myself," } else { "" };
+    fn line(&self, endpoint: Endpoint, primary: Option<NodeId>, slots: &[RangeInclusive<u16>]) -> String {
+        let ((host, port), id, node) = (self.address(endpoint), endpoint.id(), endpoint.node);
+        let bus_port = self.announced(&node).map_or(0, |address| address.bus_port);
+        let myself = if id == self.me.id() { "myself," } else { "" };
         let role = if primary.is_some() { "slave" } else { "master" };
-        let alive = *node == self.me || is_alive(self.topology, node);
+        let alive = node == self.me.node || is_alive(self.topology, &node);
         let (fail, link) = if alive { ("", "connected") } else { (",fail", "disconnected") };
+        let epoch = highest_epoch(self.topology, |other| other == primary.unwrap_or(node));
         let primary = primary.map_or("-".into(), |primary| primary.to_string());
-        let epoch = highest_epoch(self.topology, |other| other == *node);
         let mut line =
-            format!("{node} {host}:{port}@{bus_port} {myself}{role}{fail} {primary} 0 0 {epoch} {link}");
+            format!("{id} {host}:{port}@{bus_port} {myself}{role}{fail} {primary} 0 0 {epoch} {link}");
         for range in slots {
             match (range.start(), range.end()) {
                 (start, end) if start == end => line.push_str(&format!(" {start}")),
@@ -296,7 +307,7 @@ mod tests {
     }
 
     fn map(topology: &Topology, me: u8) -> Map<'_> {
-        Map::new(topology, info(me).id, ([127, 0, 0, 1], 6381).into(), false)
+        Map::new(topology, Endpoint::primary(info(me).id), ([127, 0, 0, 1], 6381).into(), false)
     }
 
     /// Checks the properties that every map must have.
@@ -307,8 +318,9 @@ mod tests {
         assert_eq!(ranges.last().map(|range| *range.slots.end()), Some(16383));
         for range in &ranges {
             for node in std::iter::once(range.primary).chain(range.readable()) {
-                assert!(!map.endpoint(&node).0.is_empty() && map.endpoint(&node).1 > 0);
-                assert!(node == map.me || is_alive(map.topology, &node), "{node:?} is dead");
+                let (host, port) = map.address(Endpoint::primary(node));
+                assert!(!host.is_empty() && port > 0);
+                assert!(node == map.me.node || is_alive(map.topology, &node), "{node:?} is dead");
             }
         }
         let lines = map.node_lines();
@@ -359,35 +371,6 @@ mod tests {
     }
 
     #[test]
-    fn slots_name_no_node_as_a_replica_before_it_was_named_as_a_primary() {
-        let topology = three_nodes();
-        let map = map(&topology, 1);
-        let (one, two, three) = (info(1).id, info(2).id, info(3).id);
-        let online = |node| (node, Health::Online);
-        assert_eq!(
-            map.ranges_primaries_first(),
-            [
-                Range { slots: 0..=0, primary: one, replicas: vec![online(one)] },
-                Range { slots: 8192..=8192, primary: two, replicas: vec![online(two)] },
-                Range { slots: 1..=8191, primary: one, replicas: vec![online(two)] },
-                Range { slots: 8193..=12287, primary: two, replicas: vec![online(one)] },
-                Range {
-                    slots: 12288..=16383,
-                    primary: one,
-                    replicas: vec![online(two), (three, Health::Loading)]
-                },
-            ]
-        );
-    }
-
-    #[test]
-    fn slots_of_nodes_that_are_no_replicas_stay_together() {
-        let topology = topology();
-        let map = map(&topology, 1);
-        assert_eq!(map.ranges_primaries_first(), map.ranges());
-    }
-
-    #[test]
     fn a_shard_without_a_primary_is_shown_where_it_will_be_served() {
         let mut topology = three_nodes();
         topology.apply(&Change::End { member: info(1).member(), by: Verdict::Itself }).unwrap();
@@ -418,8 +401,8 @@ mod tests {
         topology.apply(&Change::Admit(everywhere)).unwrap();
         let map = map(&topology, 1);
         check(&map);
-        assert_eq!(map.endpoint(&info(1).id), ("127.0.0.1".into(), 7381));
-        let map = Map::new(&topology, info(9).id, ([127, 0, 0, 1], 6381).into(), false);
+        assert_eq!(map.address(Endpoint::primary(info(1).id)), ("127.0.0.1".into(), 7381));
+        let map = Map::new(&topology, Endpoint::primary(info(9).id), ([127, 0, 0, 1], 6381).into(), false);
         assert_eq!(map.node_lines().iter().filter(|line| line.contains("myself")).count(), 1);
     }
 }

@@ -1,11 +1,11 @@
 //! CLUSTER: describes the cluster in the form of Redis Cluster, so that cluster-aware clients find the owners of slots.
 //!
-//! The client port and the cluster port return the [same map](map), with the cluster port of each node. CLUSTER INFO
-//! works on the cluster port only: some tools conclude from its reply that the port belongs to a node of a Redis
-//! Cluster.
+//! All ports return the [same map](map), whichever client asks. The client port refuses CLUSTER INFO: some tools conclude
+//! from its reply that the port belongs to a node of a Redis Cluster.
 
 mod by_hand;
 mod map;
+mod slots;
 mod stats;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use ringfort_cluster::{NodeId, NodeState, Topology};
 use ringfort_protocol::Args;
 
-use self::map::{Health, Map};
+use self::map::{Endpoint, Health, Map};
 use super::{Acl, Command, CommandError, Flags, Group, Reply, Run, help, parse::integer, session::SessionCx};
 use crate::{
     clients::PortKind,
@@ -96,7 +96,7 @@ const SUBCOMMANDS: &[Command] = &[
         "myshardid",
         "7.2.0",
         2,
-        my_id,
+        my_shard_id,
         "Returns the id of this node, since a node belongs to many shards",
     ),
     Command {
@@ -203,7 +203,9 @@ const HELP: &[&str] = &[
 ];
 
 fn set_readonly(cx: &mut SessionCx<'_>, readonly: bool) -> Result<(), CommandError> {
-    cx.client.readonly = readonly && (cx.client.door == PortKind::Cluster || is_glide(cx));
+    // The map names a client port only if its node has a zone.
+    let is_in_map = cx.client.door != PortKind::Client || !cx.node.config.load().zone.is_empty();
+    cx.client.readonly = readonly && is_in_map;
     cx.out.ok();
     Ok(())
 }
@@ -214,49 +216,52 @@ fn dialled(cx: &SessionCx<'_>) -> SocketAddr {
     cx.client.shared.local.tcp().unwrap_or_else(here)
 }
 
+/// The map of `topology` as this client sees it.
+fn map_for<'t>(cx: &SessionCx<'_>, topology: &'t Topology) -> Map<'t> {
+    Map::new(topology, Endpoint { node: cx.node.id, port: cx.client.door }, dialled(cx), cx.client.tls)
+}
+
 /// Has `tell` write the reply from the current map.
 fn with_map(cx: &mut SessionCx<'_>, tell: impl FnOnce(&Map<'_>, &mut Reply)) {
     let topology = cx.node.topology.load();
-    let map = Map::new(&topology, cx.node.id, dialled(cx), cx.client.tls);
-    tell(&map, cx.out);
+    tell(&map_for(cx, &topology), cx.out);
+}
+
+/// The id of the port to which the client is connected.
+pub(super) fn own_id(cx: &SessionCx<'_>) -> NodeId {
+    Endpoint { node: cx.node.id, port: cx.client.door }.id()
+}
+
+/// The client port of the node under which this node's replica port is [listed](Map::followed).
+pub(super) fn followed_address(cx: &SessionCx<'_>) -> (String, u16) {
+    let topology = cx.node.topology.load();
+    let map = map_for(cx, &topology);
+    map.address(Endpoint { node: map.followed(&map.ranges(), cx.node.id), port: PortKind::Client })
 }
 
 fn slots(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
-    let is_glide = is_glide(cx);
     with_map(cx, |map, out| {
-        let ranges = if is_glide { map.ranges_with_common_replicas() } else { map.ranges_primaries_first() };
-        out.array(ranges.len());
-        for range in ranges {
-            let replicas: Vec<NodeId> = range.readable().collect();
-            out.array(3 + replicas.len());
-            out.int((*range.slots.start()).into());
-            out.int((*range.slots.end()).into());
-            slots_node(map, out, &range.primary, map.endpoint(&range.primary));
-            for node in &replicas {
-                slots_node(
-                    map,
-                    out,
-                    node,
-                    if is_glide { map.client_endpoint(node) } else { map.endpoint(node) },
-                );
-            }
+        let entries = slots::entries(map);
+        out.array(entries.len());
+        for entry in entries {
+            out.array(3 + entry.replicas.len());
+            out.int((*entry.slots.start()).into());
+            out.int((*entry.slots.end()).into());
+            slots_node(map, out, Endpoint::primary(entry.primary));
+            entry.replicas.into_iter().for_each(|replica| slots_node(map, out, replica));
         }
     });
     Ok(())
 }
 
-/// Whether the client is valkey-glide, which gets [a map of its own](Map::ranges_with_common_replicas).
-fn is_glide(cx: &SessionCx<'_>) -> bool {
-    cx.client.shared.texts().lib_name.starts_with("Glide")
-}
-
-fn slots_node(map: &Map<'_>, out: &mut Reply, node: &NodeId, (host, port): (String, u16)) {
+fn slots_node(map: &Map<'_>, out: &mut Reply, endpoint: Endpoint) {
+    let ((host, port), zone) = (map.address(endpoint), map.zone(&endpoint.node));
     out.array(4);
     out.bulk(host.as_bytes());
     out.int(port.into());
-    out.bulk(node.to_string().as_bytes());
-    out.map(map.zone(node).iter().len());
-    if let Some(zone) = map.zone(node) {
+    out.bulk(endpoint.id().to_string().as_bytes());
+    out.map(zone.iter().len());
+    if let Some(zone) = zone {
         out.bulk(b"availability-zone");
         out.bulk(zone.as_bytes());
     }
@@ -276,23 +281,24 @@ fn shards(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
             }
             out.bulk(b"nodes");
             out.array(1 + group.replicas.len());
-            let primary = (group.primary, Health::Online);
-            for (index, (node, health)) in std::iter::once(&primary).chain(&group.replicas).enumerate() {
-                shard_node(map, out, node, if index == 0 { "master" } else { "replica" }, *health);
+            shard_node(map, out, Endpoint::primary(group.primary), "master", Health::Online);
+            for (node, health) in group.replicas {
+                shard_node(map, out, map.replica(node), "replica", health);
             }
         }
     });
     Ok(())
 }
 
-fn shard_node(map: &Map<'_>, out: &mut Reply, node: &NodeId, role: &str, health: Health) {
-    let ((host, _), (port, tls_port)) = (map.endpoint(node), map.ports(node));
+fn shard_node(map: &Map<'_>, out: &mut Reply, endpoint: Endpoint, role: &str, health: Health) {
+    let ((host, _), (port, tls_port)) = (map.address(endpoint), map.ports(endpoint));
+    let node = &endpoint.node;
     let pair = |out: &mut Reply, name: &str, value: &str| {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
     };
     out.map(7 + usize::from(tls_port > 0) + map.zone(node).iter().len());
-    pair(out, "id", &node.to_string());
+    pair(out, "id", &endpoint.id().to_string());
     out.bulk(b"port");
     out.int(port.into());
     if tls_port > 0 {
@@ -321,21 +327,25 @@ fn nodes(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
 
 fn replicas(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let topology = cx.node.topology.load();
-    let node = known_node(&topology, args.at(2))?;
-    let map = Map::new(&topology, cx.node.id, dialled(cx), cx.client.tls);
-    let lines = map.replica_lines(node);
+    let map = map_for(cx, &topology);
+    let endpoint = known_endpoint(&map, args.at(2))?;
+    if endpoint.port == PortKind::Replica {
+        return Err(CommandError::other("ERR The specified node is not a master"));
+    }
+    let lines = map.replica_lines(endpoint.node);
     cx.out.array(lines.len());
     lines.iter().for_each(|line| cx.out.bulk(line.as_bytes()));
     Ok(())
 }
 
-fn known_node(topology: &Topology, name: &[u8]) -> Result<NodeId, CommandError> {
-    let node = String::from_utf8_lossy(name).parse().ok().filter(|id| topology.nodes.contains_key(id));
-    node.ok_or_else(|| CommandError::quoting("ERR Unknown node ", name, ""))
+fn known_endpoint(map: &Map<'_>, name: &[u8]) -> Result<Endpoint, CommandError> {
+    let id: Option<NodeId> = String::from_utf8_lossy(name).parse().ok();
+    let endpoint = map.members().find(|endpoint| Some(endpoint.id()) == id);
+    endpoint.ok_or_else(|| CommandError::quoting("ERR Unknown node ", name, ""))
 }
 
 fn count_failure_reports(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    known_node(&cx.node.topology.load(), args.at(2))?;
+    known_endpoint(&map_for(cx, &cx.node.topology.load()), args.at(2))?;
     cx.out.int(0);
     Ok(())
 }
@@ -361,7 +371,7 @@ fn info(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
          cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\n\
          cluster_current_epoch:{current}\r\ncluster_my_epoch:{mine}\r\ncluster_stats_messages_sent:0\r\n\
          cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",
-        known = topology.nodes.len(),
+        known = map_for(cx, &topology).members().count(),
         size = masters.len().max(1),
         current = highest_epoch(&topology, |_| true),
         mine = highest_epoch(&topology, |node| node == cx.node.id),
@@ -378,7 +388,17 @@ fn highest_epoch(topology: &Topology, of: impl Fn(NodeId) -> bool) -> u64 {
 }
 
 fn my_id(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
-    cx.out.bulk(cx.node.id.to_string().as_bytes());
+    let id = own_id(cx);
+    cx.out.bulk(id.to_string().as_bytes());
+    Ok(())
+}
+
+fn my_shard_id(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
+    let (node, is_replica) = (cx.node.id, cx.client.door == PortKind::Replica);
+    with_map(cx, |map, out| {
+        let primary = if is_replica { map.followed(&map.ranges(), node) } else { node };
+        out.bulk(primary.to_string().as_bytes());
+    });
     Ok(())
 }
 

@@ -250,4 +250,10 @@ impl Router {
         let slot = keys.first().map_or(0, |key| slot(key.bytes));
         self.routes.redirect(slot, self.links[peer].node(), tls)
     }
+
+    /// Like [`Router::moved`], to the primary of `key`, which may be this node. `None` while there is no primary.
+    pub fn moved_to_primary(&self, key: Key<'_>, tls: bool) -> Option<CommandError> {
+        let primary = self.topology().shard(self.node.store.shard_of(key.slot)).primary?;
+        Some(self.routes.redirect(slot(key.bytes), primary.node, tls))
+    }
 }

@@ -91,8 +91,16 @@ fn topology(nodes: usize, version: u64, owner: impl Fn(u16) -> Option<usize>) ->
     let node = |node: usize| {
         let (host, client_port) = ("127.0.0.1".to_owned(), 1);
         let (cluster_port, admin_port, bus_port, tls_port, tls_cluster_port) = (2, 3, 4, 0, 0);
-        let address =
-            Address { host, client_port, cluster_port, admin_port, bus_port, tls_port, tls_cluster_port };
+        let address = Address {
+            host,
+            client_port,
+            cluster_port,
+            admin_port,
+            bus_port,
+            tls_port,
+            tls_cluster_port,
+            replica_ports: Default::default(),
+        };
         let incarnation = Incarnation(1);
         let info = NodeInfo { id: id(node), incarnation, address, zone: String::new(), weight: 1 };
         let node = ringfort_cluster::Node {
