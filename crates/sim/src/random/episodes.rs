@@ -24,6 +24,9 @@ pub(super) async fn play(run: &Run) {
         let plan = Plan::opening(run, *kind, &mut random);
         plan.play(false, &mut random).await;
     }
+    if let Some(kind) = run.setup.crash_during {
+        Plan::crash_during(run, kind, &mut random).play(true, &mut random).await;
+    }
     let end = now() + run.setup.duration;
     while now() < end {
         let plan = Plan::draw(run, &mut random);
@@ -51,6 +54,16 @@ impl<'a> Plan<'a> {
             Fault { kind, victim: members[0], peer: members[1], after: 0, lasts, seed: random.u64(..) };
         let severity = if kind.is_hard() { Severity::Tolerable } else { Severity::Gentle };
         Self { run, members, severity, faults: vec![fault] }
+    }
+
+    /// One fault, and then the crash of another node.
+    fn crash_during(run: &'a Run, kind: Kind, random: &mut Rng) -> Self {
+        let mut plan = Self::opening(run, kind, random);
+        let first = &plan.faults[0];
+        let (victim, peer, after) = (first.peer, first.victim, random.u64(..1_500));
+        plan.faults.push(Fault { kind: Kind::Kill, victim, peer, after, lasts: 500, seed: random.u64(..) });
+        plan.severity = Severity::Unlimited;
+        plan
     }
 
     fn draw(run: &'a Run, random: &mut Rng) -> Self {
@@ -88,7 +101,7 @@ impl<'a> Plan<'a> {
         let check_liveness = async {
             if run.holds_faults.get() {
                 sleep(self.faults.iter().map(|fault| fault.after).max().unwrap_or(0)).await;
-                liveness::check_during(run, &self.faults).await;
+                liveness::check_during(run, &self.members, &self.faults).await;
                 run.holds_faults.set(false);
             }
         };

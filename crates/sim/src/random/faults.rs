@@ -56,6 +56,8 @@ pub(super) enum Kind {
     BusyLoop,
     /// Repeated short pauses.
     Flap,
+    /// Repeated pauses of little more than a lease. The node runs long enough between them to count for a quorum.
+    Stall,
     Isolate,
     CutPair,
     CutOneWay,
@@ -99,6 +101,7 @@ impl Kind {
         Self::PauseThread,
         Self::BusyLoop,
         Self::Flap,
+        Self::Stall,
         Self::Isolate,
         Self::CutPair,
         Self::CutOneWay,
@@ -191,7 +194,9 @@ impl Fault {
                 drifts.into_iter().enumerate().for_each(|(node, ppm)| clock::set_drift(node, ppm));
             }
             Kind::Kill | Kind::PowerLoss | Kind::Wipe => self.crash(run).await,
-            Kind::Pause | Kind::PauseThread | Kind::BusyLoop | Kind::Flap => self.pause(run, random).await,
+            Kind::Pause | Kind::PauseThread | Kind::BusyLoop | Kind::Flap | Kind::Stall => {
+                self.pause(run, random).await
+            }
             Kind::Isolate => self.change_links(run, "", &all, cut).await,
             Kind::CutPair => self.change_links(run, "", &pair, cut).await,
             Kind::CutOneWay => {
@@ -320,18 +325,20 @@ impl Fault {
             self.begin(run, "");
             cluster.pause(victim);
         }
+        let (paused, running) =
+            if self.kind == Kind::Stall { (240..300, 150..500) } else { (150..400, 50..600) };
         let flap = async {
             loop {
-                sleep(random.u64(150..400)).await;
+                sleep(random.u64(paused.clone())).await;
                 cluster.resume(victim);
-                sleep(random.u64(50..600)).await;
+                sleep(random.u64(running.clone())).await;
                 cluster.pause(victim);
             }
         };
         tokio::select! {
             biased;
             () = self.last(run) => cluster.resume(victim),
-            () = flap, if self.kind == Kind::Flap => {}
+            () = flap, if matches!(self.kind, Kind::Flap | Kind::Stall) => {}
         }
     }
 

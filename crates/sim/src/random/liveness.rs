@@ -27,9 +27,10 @@ const SERVED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a key may stay reserved in a healthy cluster. A request about a transaction may wait ten seconds for a primary.
 const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 
-/// Checks that the nodes which no fault is aimed at serve each shard of which they have a copy in sync, if they are a
-/// quorum. All the faults must have begun, and must last until this returns.
-pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
+/// Checks that the nodes which no fault is aimed at serve each shard of which they have a copy in sync, if the cluster
+/// should have a quorum. `members` are its nodes before the faults, which must all have begun, and must last until this
+/// returns.
+pub(super) async fn check_during(run: &Run, members: &[usize], faults: &[Fault]) {
     // A slow link or a long command may delay writes by any time, and a stop of all nodes leaves no quorum.
     if faults.iter().any(|fault| matches!(fault.kind, Kind::Bandwidth | Kind::BusyLoop | Kind::StopAll)) {
         return;
@@ -41,15 +42,8 @@ pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
     };
     let is_healthy = |node: &usize| !is_victim(*node) && run.cluster.state(*node).is_some();
     let healthy: Vec<usize> = run.members().into_iter().filter(is_healthy).collect();
-    for node in &healthy {
-        let Some(voters) = operator::voters(run, *node).await else { return };
-        // A single voter cannot tell which side of a TCP cut has the clients, so each node keeps its shards.
-        if voters.len() < 3 && faults.iter().any(|fault| fault.kind == Kind::CutTcp) {
-            return;
-        }
-        if 2 * voters.iter().filter(|voter| healthy.contains(voter)).count() <= voters.len() {
-            return;
-        }
+    if !must_survive(members, &healthy, faults) && !are_quorum(run, &healthy, faults).await {
+        return;
     }
     let has_copy = |shard: &ShardId| {
         healthy.iter().filter_map(|node| run.cluster.state(*node)).any(|node| {
@@ -60,6 +54,34 @@ pub(super) async fn check_during(run: &Run, faults: &[Fault]) {
     let shards: Vec<ShardId> = (0..run.setup.shards).map(ShardId).filter(has_copy).collect();
     run.record(format_args!("nodes {healthy:?} must serve {} shards", shards.len()));
     write_to(run, &healthy, &shards, &["OOM", "NOREPLICAS"], "service with a quorum").await;
+}
+
+/// Whether an operator expects a cluster of this size to survive the faults, whichever voters it has chosen. A drain is no
+/// failure. Nor is one node that stalls, if the other victims are plainly down.
+fn must_survive(members: &[usize], healthy: &[usize], faults: &[Fault]) -> bool {
+    use Kind::{Isolate, Kill, Pause, PowerLoss, Stall, Stop, Wipe};
+    let failures = || faults.iter().filter(|fault| fault.kind == Stop || fault.kind.is_hard());
+    let is_down = |fault: &Fault| matches!(fault.kind, Kill | PowerLoss | Wipe | Pause | Isolate);
+    let one_stalls = failures().find(|fault| fault.kind == Stall).is_some_and(|stall| {
+        failures().all(|other| other.seed == stall.seed || (other.victim != stall.victim && is_down(other)))
+    });
+    let failed = members.iter().filter(|node| !healthy.contains(node)).count() - usize::from(one_stalls);
+    failed <= operator::promised_voters(members.len()) / 2
+}
+
+/// Whether the healthy nodes are a quorum of the actual voters. So they can be after more failures, if learners have failed.
+async fn are_quorum(run: &Run, healthy: &[usize], faults: &[Fault]) -> bool {
+    for node in healthy {
+        let Some(voters) = operator::voters(run, *node).await else { return false };
+        // A single voter cannot tell which side of a TCP cut has the clients, so each node keeps its shards.
+        if voters.len() < 3 && faults.iter().any(|fault| fault.kind == Kind::CutTcp) {
+            return false;
+        }
+        if 2 * voters.iter().filter(|voter| healthy.contains(voter)).count() <= voters.len() {
+            return false;
+        }
+    }
+    true
 }
 
 /// Checks that every node serves every shard, and that no key stays reserved. Clients must have stopped.

@@ -102,6 +102,15 @@ pub(super) async fn retire(run: &Run, node: usize) {
     run.cluster.kill(node);
 }
 
+/// The number of voters that the manual promises for a cluster of this size.
+pub(super) fn promised_voters(size: usize) -> usize {
+    match size {
+        0..3 => 1,
+        3..5 => 3,
+        _ => 5,
+    }
+}
+
 /// The voters of the Raft group that are members, as one node reports them.
 pub(super) async fn voters(run: &Run, seen_by: usize) -> Option<Vec<usize>> {
     let status = ask(run, seen_by, &["RINGFORT", "STATUS"]).await?;
@@ -176,7 +185,7 @@ async fn health(run: &Run) -> Result<Version, String> {
     };
     let members = run.members();
     match voters(run, members[0]).await {
-        Some(voters) if voters.len() >= 3 || members.len() < 3 => Ok(version),
+        Some(voters) if voters.len() >= promised_voters(members.len()) => Ok(version),
         voters => Err(format!("the voters are {voters:?}")),
     }
 }

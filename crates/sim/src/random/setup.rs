@@ -84,6 +84,8 @@ pub(super) struct Setup {
     pub(super) faults: Vec<Kind>,
     /// The first episodes have one fault each, of these kinds.
     pub(super) openings: Vec<Kind>,
+    /// In the next episode a node crashes while another has this fault, and liveness is checked.
+    pub(super) crash_during: Option<Kind>,
     pub(super) mode: Mode,
     /// Whether `min-replicas-to-write` is 0 in `sync` mode, too.
     pub(super) writes_without_replicas: bool,
@@ -94,11 +96,23 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    /// Every third seed has the workload [`Workload::Data`], so that each range of seeds has its share of them.
+    /// Every third seed has the workload [`Workload::Data`], so that each range of seeds has its share of them. One in six
+    /// begins with a crash during a drain or a stall, which random faults seldom bring about.
     pub(super) fn draw(seed: u64) -> Self {
         let random = &mut Rng::with_seed(seed);
         let simple = Self::simple(random);
-        if seed.is_multiple_of(3) { simple.with_all_data(seed / 3, random) } else { simple }
+        match seed % 12 {
+            0 | 3 | 6 | 9 => simple.with_all_data(seed / 3, random),
+            1 => simple.with_crash_during(Kind::Drain),
+            2 => simple.with_crash_during(Kind::Stall),
+            _ => simple,
+        }
+    }
+
+    /// Begins with that episode, on three nodes. It takes the place of most of the random ones.
+    fn with_crash_during(self, kind: Kind) -> Self {
+        let (replicas, duration) = (self.replicas.max(1), Duration::from_secs(2));
+        Self { size: 3, replicas, duration, crash_during: Some(kind), ..self }
     }
 
     /// A run with only [simple](Workload::SIMPLE) workloads.
@@ -129,6 +143,7 @@ impl Setup {
             workloads: subset(random, Workload::SIMPLE, 3),
             faults,
             openings: Vec::new(),
+            crash_during: None,
             mode: Mode::draw(random),
             writes_without_replicas: random.u8(..4) == 0,
             clock_skew: 0,

@@ -48,3 +48,47 @@ fn after_a_total_partition_only_a_failed_node_is_declared_dead() {
         sim::run(3, async || assert_eq!(partition(lost).await, usize::from(lost.is_some())));
     }
 }
+
+/// Kills one of three nodes while another repeatedly stalls for 250 ms and runs for `runs` ms. The crash comes `after`
+/// milliseconds after the first stall has begun.
+async fn crash_beside_stalls(dead: usize, stalling: usize, runs: u64, after: u64) {
+    let cluster = Cluster::of(3, &[]).await;
+    sim::sleep(1_000).await;
+    let healthy = 3 - dead - stalling;
+    let survivor = cluster.state(healthy).unwrap().member();
+    let key = cluster.find_key("key", |key| {
+        cluster.primary_of(key) == Some(dead) && cluster.replicas_of(key) == [healthy]
+    });
+    let stall = async {
+        loop {
+            cluster.pause(stalling);
+            sim::sleep(250).await;
+            cluster.resume(stalling);
+            sim::sleep(runs).await;
+        }
+    };
+    let fail_over = async {
+        let mut client = cluster.connect(healthy).await;
+        sim::sleep(after).await;
+        cluster.kill(dead);
+        let what = format!("a write; node {dead} died after {after} ms, node {stalling} runs for {runs} ms");
+        let took = sim::until(2_000, &what, async || client.call(&["SET", &key, "1"]).await == "OK").await;
+        println!("{what}: {took:?}");
+        sim::sleep(1_000).await;
+    };
+    tokio::select! {
+        biased;
+        () = fail_over => assert!(cluster.topology().is_alive(survivor)),
+        () = stall => {}
+    }
+}
+
+#[test]
+fn a_voter_that_keeps_stalling_does_not_prevent_a_failover() {
+    // Node 0 leads at first.
+    for (dead, stalling) in [(1, 2), (0, 1), (1, 0)] {
+        for (runs, after) in [(400, 0), (400, 270), (150, 0), (550, 270)] {
+            sim::run(1, async || crash_beside_stalls(dead, stalling, runs, after).await);
+        }
+    }
+}
