@@ -25,9 +25,17 @@ const ACL: Command = Command {
     complexity: "Depends on subcommand.",
     arity: -2,
     subcommands: &[
-        ANY.named("cat", "6.0.0", -2, cat, "Lists the command categories, or the commands in a category"),
+        ANY.named("cat", "6.0.0", -2, cat, "Lists the command categories, or the commands in a category")
+            .taking("[category]"),
         ANY.named("whoami", "6.0.0", 2, who_am_i, "Returns the user of the connection"),
-        ANY.named("genpass", "6.0.0", -2, generate_password, "Generates a secure random password"),
+        ANY.named(
+            "genpass",
+            "6.0.0",
+            -2,
+            generate_password,
+            "Generates a secure random password (default: 256 bits)",
+        )
+        .taking("[bits:int]"),
         ADMIN.named("users", "6.0.0", 2, users, "Returns the names of all users"),
         ADMIN.named(
             "list",
@@ -36,29 +44,34 @@ const ACL: Command = Command {
             list,
             "Lists all users and their rules, in the format of an ACL file",
         ),
-        ADMIN.named("getuser", "6.0.0", 3, get_user, "Returns the permissions of a user"),
-        ADMIN.named(
-            "dryrun",
-            "7.0.0",
-            -4,
-            dry_run,
-            "Checks whether a user may run a command, without running it",
-        ),
-        ADMIN.named("setuser", "6.0.0", -3, set_user, "Creates a user or changes its rules, on all nodes"),
-        ADMIN.named(
-            "deluser",
-            "6.0.0",
-            -3,
-            delete_users,
-            "Deletes users on all nodes, and closes their connections",
-        ),
+        ADMIN.named("getuser", "6.0.0", 3, get_user, "Returns the permissions of a user").taking("username"),
+        ADMIN
+            .named(
+                "dryrun",
+                "7.0.0",
+                -4,
+                dry_run,
+                "Checks whether a user may run a command, without running it",
+            )
+            .taking("username command [arg...]"),
+        ADMIN
+            .named("setuser", "6.0.0", -3, set_user, "Creates a user or changes its rules, on all nodes")
+            .taking("username [rule...]"),
+        ADMIN
+            .named(
+                "deluser",
+                "6.0.0",
+                -3,
+                delete_users,
+                "Deletes users on all nodes, and closes their connections",
+            )
+            .taking("username..."),
         ADMIN.named("load", "6.0.0", 2, load, "Replaces all users with those in the node's ACL file"),
         ADMIN.named("save", "6.0.0", 2, save, "Writes all users to the node's ACL file"),
-        ADMIN.named("log", "6.0.0", -2, log, "Lists the recent ACL denials on this node"),
-        help::help(Group::Server, "6.0.0", |cx, _| {
-            help::write(cx, "ACL", HELP);
-            Ok(())
-        }),
+        ADMIN
+            .named("log", "6.0.0", -2, log, "Lists the recent ACL denials on this node, or clears the list")
+            .taking("[count:int|RESET]"),
+        help::help(Group::Server, "6.0.0"),
     ],
     ..Command::BASE
 };
@@ -72,33 +85,6 @@ const ANY: Command = Command {
 
 /// What the subcommands for administration have in common.
 const ADMIN: Command = Command { flags: ANY.flags.and(Flags::ADMIN), ..ANY };
-
-const HELP: &[&str] = &[
-    "CAT [<category>]",
-    "    List the command categories, or the commands in <category>.",
-    "DELUSER <user> [<user> ...]",
-    "    Delete users on all nodes, and close their connections.",
-    "DRYRUN <user> <command> [<arg> ...]",
-    "    Check whether <user> may run <command>, without running it.",
-    "GENPASS [<bits>]",
-    "    Generate a secure random password of <bits> bits (default: 256).",
-    "GETUSER <user>",
-    "    Return the permissions of <user>.",
-    "LIST",
-    "    List all users and their rules, in the format of an ACL file.",
-    "LOAD",
-    "    Replace all users with those in the ACL file (aclfile).",
-    "LOG [<count> | RESET]",
-    "    List the recent ACL denials on this node, or clear the list.",
-    "SAVE",
-    "    Write all users to the ACL file (aclfile).",
-    "SETUSER <user> <rule> [<rule> ...]",
-    "    Create a user or change its rules, on all nodes.",
-    "USERS",
-    "    Return the names of all users.",
-    "WHOAMI",
-    "    Return the user of this connection.",
-];
 
 /// Redis' words.
 const NO_FILE: CommandError = CommandError::other(

@@ -21,17 +21,19 @@ const COMMANDLOG: Command = Command {
     subcommands: &[
         Command {
             complexity: "O(N) where N is the number of entries returned",
-            ..SUB.named("get", "8.1.0", 4, get, "Returns the latest entries of a command log")
+            ..SUB
+                .named("get", "8.1.0", 4, get, "Returns the latest entries of a command log (-1: all)")
+                .taking("count:int (SLOW|LARGE-REQUEST|LARGE-REPLY)")
         },
-        SUB.named("len", "8.1.0", 3, len, "Returns the number of entries in a command log"),
+        SUB.named("len", "8.1.0", 3, len, "Returns the number of entries in a command log")
+            .taking("SLOW|LARGE-REQUEST|LARGE-REPLY"),
         Command {
             complexity: "O(N) where N is the number of entries in the log",
-            ..SUB.named("reset", "8.1.0", 3, reset, "Clears a command log")
+            ..SUB
+                .named("reset", "8.1.0", 3, reset, "Clears a command log")
+                .taking("SLOW|LARGE-REQUEST|LARGE-REPLY")
         },
-        help::help(Group::Server, "8.1.0", |cx, _| {
-            help::write(cx, "COMMANDLOG", HELP);
-            Ok(())
-        }),
+        help::help(Group::Server, "8.1.0"),
     ],
     ..Command::BASE
 };
@@ -46,44 +48,28 @@ const SLOWLOG: Command = Command {
     subcommands: &[
         Command {
             complexity: "O(N) where N is the number of entries returned",
-            ..SUB.named("get", "2.2.12", -2, slowlog_get, "Returns the latest slow commands")
+            ..SUB
+                .named(
+                    "get",
+                    "2.2.12",
+                    -2,
+                    slowlog_get,
+                    "Returns the latest slow commands (default: 10, -1: all)",
+                )
+                .taking("[count:int]")
         },
         SUB.named("len", "2.2.12", 2, slowlog_len, "Returns the number of entries in the slow log"),
         Command {
             complexity: "O(N) where N is the number of entries in the slowlog",
             ..SUB.named("reset", "2.2.12", 2, slowlog_reset, "Clears the slow log")
         },
-        help::help(Group::Server, "6.2.0", |cx, _| {
-            help::write(cx, "SLOWLOG", SLOWLOG_HELP);
-            Ok(())
-        }),
+        help::help(Group::Server, "6.2.0"),
     ],
     ..Command::BASE
 };
 
 /// What the subcommands of both have in common.
 const SUB: Command = Command { group: Group::Server, flags: ADMIN, ..Command::BASE };
-
-const HELP: &[&str] = &[
-    "GET <count> <type>",
-    "    Return the <count> latest entries (-1: all) of the log of <type>, each with id, Unix time, a measure,",
-    "    arguments, address of the client and its name. Types, and their measures:",
-    "    slow (microseconds), large-request (bytes), large-reply (bytes).",
-    "LEN <type>",
-    "    Return the number of entries.",
-    "RESET <type>",
-    "    Clear all entries.",
-];
-
-const SLOWLOG_HELP: &[&str] = &[
-    "GET [<count>]",
-    "    Return the <count> latest entries (default: 10, -1: all), each with id, Unix time,",
-    "    microseconds, arguments, address of the client and its name.",
-    "LEN",
-    "    Return the number of entries.",
-    "RESET",
-    "    Clear all entries.",
-];
 
 /// The log that an argument names.
 fn log<'a>(cx: &SessionCx<'a>, name: &[u8]) -> Result<&'a Log, CommandError> {

@@ -21,35 +21,23 @@ const CONFIG: Command = Command {
     subcommands: &[
         Command {
             complexity: "O(N) when N is the number of configuration parameters provided",
-            ..SUB.named("get", "2.0.0", -3, get, "Returns settings by their names")
+            ..SUB.named("get", "2.0.0", -3, get, "Returns settings by their names").taking("setting...")
         },
         Command {
             complexity: "O(N) when N is the number of configuration parameters provided",
-            ..SUB.named("set", "2.0.0", -4, set, "Changes settings: all that are named, or none")
+            ..SUB
+                .named("set", "2.0.0", -4, set, "Changes settings: all that are named, or none")
+                .taking("(setting value)...")
         },
         SUB.named("resetstat", "2.0.0", 2, reset_stat, "Sets the counters of INFO to zero"),
         SUB.named("rewrite", "2.8.0", 2, rewrite, "Writes the current settings to the configuration file"),
-        help::help(Group::Server, "5.0.0", |cx, _| {
-            help::write(cx, "CONFIG", HELP);
-            Ok(())
-        }),
+        help::help(Group::Server, "5.0.0"),
     ],
     ..Command::BASE
 };
 
 /// What its subcommands share.
 const SUB: Command = Command { group: Group::Server, flags: ADMIN.and(Flags::NOSCRIPT), ..Command::BASE };
-
-const HELP: &[&str] = &[
-    "GET <pattern> [<pattern> ...]",
-    "    Return the settings whose names match any <pattern>, with their values.",
-    "SET <directive> <value> [<directive> <value> ...]",
-    "    Change settings: all of them, or none.",
-    "RESETSTAT",
-    "    Set the counters of INFO to zero.",
-    "REWRITE",
-    "    Write the current settings to the configuration file.",
-];
 
 fn get(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let settings = cx.node.config.load();

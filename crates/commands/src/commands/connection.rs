@@ -39,6 +39,7 @@ const OPEN: Flags = ALWAYS.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::A
 
 const PING: Command = Command {
     name: "ping",
+    syntax: "[message]",
     summary: "Returns PONG, or the given message",
     group: Group::Connection,
     arity: -1,
@@ -59,6 +60,7 @@ const PING: Command = Command {
 
 const ECHO: Command = Command {
     name: "echo",
+    syntax: "message",
     summary: "Returns the given message",
     group: Group::Connection,
     arity: 2,
@@ -72,6 +74,7 @@ const ECHO: Command = Command {
 
 const SELECT: Command = Command {
     name: "select",
+    syntax: "db:int",
     summary: "Changes the database of the connection",
     group: Group::Connection,
     arity: 2,
@@ -104,6 +107,7 @@ const QUIT: Command = Command {
 
 const HELLO: Command = Command {
     name: "hello",
+    syntax: "[protocol:int [AUTH (username password)] [SETNAME name]]",
     summary: "Selects the protocol version, and returns information about the server",
     group: Group::Connection,
     since: "6.0.0",
@@ -115,6 +119,7 @@ const HELLO: Command = Command {
 
 const AUTH: Command = Command {
     name: "auth",
+    syntax: "[username] password",
     summary: "Authenticates the connection",
     group: Group::Connection,
     complexity: "O(N) where N is the number of passwords of the user",

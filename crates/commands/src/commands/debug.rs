@@ -26,6 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[DEBUG];
 
 const DEBUG: Command = Command {
     name: "debug",
+    syntax: "subcommand [arg...]",
     summary: "Commands for testing clients and inspecting stored data",
     group: Group::Server,
     complexity: "Depends on subcommand.",

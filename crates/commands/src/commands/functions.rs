@@ -24,18 +24,25 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     complexity: "Depends on subcommand.",
     arity: -2,
     subcommands: &[
-        SUB.about("delete", "7.0.0", 3, About::DeleteLibrary, "Removes a library"),
+        SUB.about("delete", "7.0.0", 3, About::DeleteLibrary, "Removes a library").taking("library"),
         SUB.about("dump", "7.0.0", 2, About::DumpLibraries, "Returns all libraries as one payload"),
-        SUB.about("flush", "7.0.0", -2, About::FlushLibraries, "Removes all libraries"),
+        SUB.about("flush", "7.0.0", -2, About::FlushLibraries, "Removes all libraries")
+            .taking("[ASYNC|SYNC]"),
         SUB.about("kill", "7.0.0", 2, About::Kill, "Kills the running function"),
-        SUB.about("list", "7.0.0", -2, About::ListLibraries, "Lists the libraries"),
-        SUB.about("load", "7.0.0", -3, About::LoadLibrary, "Adds a library, on all nodes"),
-        SUB.about("restore", "7.0.0", -3, About::RestoreLibraries, "Adds the libraries of a payload"),
+        SUB.about("list", "7.0.0", -2, About::ListLibraries, "Lists the libraries")
+            .taking("[LIBRARYNAME library-pattern] [WITHCODE]"),
+        SUB.about("load", "7.0.0", -3, About::LoadLibrary, "Adds a library, on all nodes")
+            .taking("[REPLACE] code"),
+        SUB.about(
+            "restore",
+            "7.0.0",
+            -3,
+            About::RestoreLibraries,
+            "Adds the libraries of a payload; the default is APPEND",
+        )
+        .taking("payload [FLUSH|APPEND|REPLACE]"),
         SUB.about("stats", "7.0.0", 2, About::Stats, "Returns the number of functions"),
-        help::help(Group::Scripting, "7.0.0", |cx, _| {
-            help::write(cx, "FUNCTION", HELP);
-            Ok(())
-        }),
+        help::help(Group::Scripting, "7.0.0"),
     ],
     ..Command::BASE
 }];
@@ -48,26 +55,6 @@ const SUB: Command = Command {
     complexity: "O(N) with N being the number of functions.",
     ..Command::BASE
 };
-
-const HELP: &[&str] = &[
-    "LOAD [REPLACE] <code>",
-    "    Add a library, on all nodes.",
-    "DELETE <library>",
-    "    Remove a library.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Remove all libraries.",
-    "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
-    "    List the libraries and their functions.",
-    "DUMP",
-    "    Return all libraries as one payload, for RESTORE.",
-    "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
-    "    Add the libraries of a payload: in place of all, only new ones (default), or in place of those with the same",
-    "    name.",
-    "STATS",
-    "    Return the number of functions.",
-    "KILL",
-    "    Kill the running function, if it has not written.",
-];
 
 /// `libraries.get`: the libraries of a node.
 pub static GET: Command = Command {

@@ -1,12 +1,11 @@
 //! `HELP`, which every container has.
 
-use super::{
-    Command, Flags, Group, Run,
-    session::{SessionCx, SessionHandler},
-};
+use ringfort_protocol::Args;
+
+use super::{Command, CommandError, Flags, Group, Run, find, session::SessionCx, syntax};
 
 /// The declaration of a container's `HELP`.
-pub(super) const fn help(group: Group, since: &'static str, run: SessionHandler) -> Command {
+pub(super) const fn help(group: Group, since: &'static str) -> Command {
     Command {
         name: "help",
         summary: "Describes the subcommands",
@@ -14,16 +13,30 @@ pub(super) const fn help(group: Group, since: &'static str, run: SessionHandler)
         since,
         arity: 2,
         flags: Flags::LOADING.and(Flags::STALE),
-        run: Run::Session(run),
+        run: Run::Session(list_subcommands),
         ..Command::BASE
     }
 }
 
+/// Replies with the syntax and the summary of each subcommand, from their declarations.
+fn list_subcommands(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
+    let container = find(args.at(0)).ok_or(CommandError::Syntax)?;
+    let mut subcommands: Vec<_> = container.subcommands.iter().filter(|sub| sub.name != "help").collect();
+    subcommands.sort_unstable_by_key(|sub| sub.name);
+    let describe = |sub: &Command| {
+        let arguments = syntax::parse(sub.syntax).into_iter().map(|argument| format!(" {argument}"));
+        [sub.name.to_uppercase() + &arguments.collect::<String>(), format!("    {}.", sub.summary)]
+    };
+    let lines: Vec<_> = subcommands.into_iter().flat_map(describe).collect();
+    write(cx, &container.name.to_uppercase(), &lines);
+    Ok(())
+}
+
 /// Replies with a help text, each line as a status: the form of each subcommand and, indented below it, what it does.
-pub(super) fn write(cx: &mut SessionCx<'_>, container: &str, lines: &[&str]) {
+pub(super) fn write(cx: &mut SessionCx<'_>, container: &str, lines: &[impl AsRef<str>]) {
     cx.out.array(lines.len() + 3);
     cx.out.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-    lines.iter().for_each(|line| cx.out.simple(line));
+    lines.iter().for_each(|line| cx.out.simple(line.as_ref()));
     cx.out.simple("HELP");
     cx.out.simple("    Prints this help.");
 }

@@ -36,26 +36,21 @@ const HOTKEYS: Command = Command {
             ..subcommand("get", 2, |cx, _| ask(cx, Question::Results), "Returns the keys that were tracked")
         },
         subcommand("reset", 2, |cx, _| ask(cx, Question::Reset), "Drops the results of the last tracking"),
-        subcommand("start", -2, start, "Starts to track keys"),
+        subcommand(
+            "start",
+            -2,
+            start,
+            "Starts to track keys by CPU time, traffic or both; SLOTS needs the cluster port",
+        )
+        .taking(
+            "METRICS (count:int [CPU] [NET]) [COUNT keys:int] [DURATION seconds:int] [SAMPLE \
+                 ratio:int] [SLOTS (count:int slot:int...)]",
+        ),
         subcommand("stop", 2, |cx, _| ask(cx, Question::Stop), "Stops tracking keys, and keeps the results"),
-        help::help(Group::Server, "8.6.1", |cx, _| {
-            help::write(cx, "HOTKEYS", HELP);
-            Ok(())
-        }),
+        help::help(Group::Server, "8.6.1"),
     ],
     ..Command::BASE
 };
-
-const HELP: &[&str] = &[
-    "START METRICS <count> [CPU] [NET] [COUNT <keys>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <count> <slot> ...]",
-    "    Start to track keys by CPU time, by traffic, or by both. SLOTS works on the cluster port only.",
-    "STOP",
-    "    Stop tracking, and keep the results.",
-    "GET",
-    "    Return the results so far.",
-    "RESET",
-    "    Drop the results. Tracking must have stopped.",
-];
 
 const fn subcommand(
     name: &'static str,

@@ -35,6 +35,7 @@ pub(super) const COMMANDS: &[Command] = &[INFO];
 
 const INFO: Command = Command {
     name: "info",
+    syntax: "[section...]",
     summary: "Returns information and statistics about the server",
     group: Group::Server,
     arity: -1,

@@ -25,40 +25,30 @@ const LATENCY: Command = Command {
     arity: -2,
     subcommands: &[
         SUB.named("doctor", "2.8.13", 2, doctor, "Returns a readable latency report, with advice"),
-        SUB.named("graph", "2.8.13", 3, graph, "Draws a graph of the latency spikes of an event"),
+        SUB.named(
+            "graph",
+            "2.8.13",
+            3,
+            graph,
+            "Draws the latency spikes of an event: command, fast-command, expire-cycle or eviction-cycle",
+        )
+        .taking("event"),
         Command {
             complexity: "O(N) where N is the number of commands with latency information being retrieved.",
-            ..SUB.named("histogram", "7.0.0", -2, histogram, "Returns a latency histogram for each command")
+            ..SUB
+                .named("histogram", "7.0.0", -2, histogram, "Returns a latency histogram for each command")
+                .taking("[command...]")
         },
-        SUB.named("history", "2.8.13", 3, history, "Returns the latency spikes of an event"),
+        SUB.named("history", "2.8.13", 3, history, "Returns the latency spikes of an event").taking("event"),
         SUB.named("latest", "2.8.13", 2, latest, "Returns the latest and the highest latency of each event"),
-        SUB.named("reset", "2.8.13", -2, reset, "Clears the latency samples of events"),
-        help::help(Group::Server, "2.8.13", |cx, _| {
-            help::write(cx, "LATENCY", HELP);
-            Ok(())
-        }),
+        SUB.named("reset", "2.8.13", -2, reset, "Clears the latency samples of events").taking("[event...]"),
+        help::help(Group::Server, "2.8.13"),
     ],
     ..Command::BASE
 };
 
 /// What its subcommands have in common.
 const SUB: Command = Command { group: Group::Server, flags: ADMIN.and(Flags::NOSCRIPT), ..Command::BASE };
-
-const HELP: &[&str] = &[
-    "DOCTOR",
-    "    Return a readable latency report, with advice.",
-    "GRAPH <event>",
-    "    Draw the latency spikes of <event>: command, fast-command, expire-cycle, eviction-cycle.",
-    "HISTORY <event>",
-    "    Return the latency spikes of <event>: Unix time, and the highest latency of that second in ms.",
-    "LATEST",
-    "    For each event, return the time and milliseconds of its latest spike, and the maximum.",
-    "RESET [<event> ...]",
-    "    Clear the samples of each <event> (default: all).",
-    "HISTOGRAM [<command> ...]",
-    "    Return how often each <command> (default: all) has run since latency-tracking was turned on, and how",
-    "    many calls took up to 1, 2, 4 ... microseconds.",
-];
 
 /// The event with this name. As in Redis, the case of letters counts.
 fn event(name: &[u8]) -> Option<Event> {

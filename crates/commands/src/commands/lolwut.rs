@@ -8,6 +8,7 @@ pub(super) const COMMANDS: &[Command] = &[LOLWUT];
 
 const LOLWUT: Command = Command {
     name: "lolwut",
+    syntax: "[VERSION version:int]",
     summary: "Draws the ring, with a tower for each node, and shows the version",
     group: Group::Server,
     since: "5.0.0",

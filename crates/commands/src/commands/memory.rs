@@ -24,6 +24,7 @@ const MEMORY: Command = Command {
     subcommands: &[
         Command {
             name: "usage",
+            syntax: "key [SAMPLES count:int]",
             summary: "Returns the memory usage of a key and its value in bytes",
             group: Group::Server,
             since: "4.0.0",
@@ -52,29 +53,13 @@ const MEMORY: Command = Command {
             complexity: "O(N) where N is the number of shards",
             ..SUB.named("stats", "4.0.0", 2, stats, "Returns a breakdown of memory usage")
         },
-        help::help(Group::Server, "4.0.0", |cx, _| {
-            help::write(cx, "MEMORY", HELP);
-            Ok(())
-        }),
+        help::help(Group::Server, "4.0.0"),
     ],
     ..Command::BASE
 };
 
 /// What its subcommands have in common.
 const SUB: Command = Command { group: Group::Server, ..Command::BASE };
-
-const HELP: &[&str] = &[
-    "DOCTOR",
-    "    Return a readable report of memory problems.",
-    "MALLOC-STATS",
-    "    Return the statistics of the allocator.",
-    "PURGE",
-    "    Do nothing: pages that are not in use are returned to the system within a second.",
-    "STATS",
-    "    Return a breakdown of memory usage.",
-    "USAGE <key> [SAMPLES <count>]",
-    "    Return the memory usage of <key> and its value in bytes. The size is tracked, so no sample is taken.",
-];
 
 fn usage(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let mut at = 3;

@@ -67,6 +67,7 @@ mod snapshots;
 mod store_tests;
 mod streams;
 mod strings;
+mod syntax;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod transactions;
@@ -95,6 +96,8 @@ pub struct Command {
     pub number: u16,
     /// Its name in lower case. A subcommand's name does not include that of its container.
     pub name: &'static str,
+    /// Its arguments, in the notation of the module `syntax`. Empty if it has none, or only subcommands.
+    pub syntax: &'static str,
     /// What it does, in one sentence without a full stop.
     pub summary: &'static str,
     /// The family it belongs to.
@@ -128,6 +131,7 @@ impl Command {
     pub const BASE: Self = Self {
         number: 0,
         name: "",
+        syntax: "",
         summary: "",
         group: Group::Generic,
         since: "1.0.0",
@@ -142,6 +146,11 @@ impl Command {
         signal: Signal::No,
         run: Run::Container,
     };
+
+    /// The same declaration with this [syntax](Self::syntax).
+    const fn taking(self, syntax: &'static str) -> Self {
+        Self { syntax, ..self }
+    }
 
     /// Whether it accepts this number of arguments, its name included.
     #[inline]

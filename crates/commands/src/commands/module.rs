@@ -12,12 +12,14 @@ pub(super) const MODULE: Command = Command {
     subcommands: &[
         LIST,
         LOAD,
-        Command { name: "loadex", since: "7.0.0", ..LOAD },
-        Command { name: "unload", arity: 3, ..LOAD },
-        help::help(Group::Server, "5.0.0", |cx, _| {
-            help::write(cx, "MODULE", &["LIST", "    Return the loaded modules. The list is always empty."]);
-            Ok(())
-        }),
+        Command {
+            name: "loadex",
+            syntax: "path [CONFIG (name value)]... [ARGS arg...]",
+            since: "7.0.0",
+            ..LOAD
+        },
+        Command { name: "unload", syntax: "name", arity: 3, ..LOAD },
+        help::help(Group::Server, "5.0.0"),
     ],
     ..Command::BASE
 };
@@ -38,6 +40,7 @@ const LIST: Command = Command {
 
 const LOAD: Command = Command {
     name: "load",
+    syntax: "path [arg...]",
     summary: "Returns an error: modules are not supported",
     arity: -3,
     flags: LIST.flags.and(Flags::NO_ASYNC_LOADING),

@@ -10,7 +10,10 @@ pub(super) const COMMANDS: &[Command] = &[RINGFORT];
 
 const RINGFORT: Command = Command {
     name: "ringfort",
-    summary: "Operates the cluster: STATUS, REPORT, FIGURES, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], PREFIXES [count], LOSS, RECOVER",
+    syntax: "STATUS|REPORT|FIGURES|EVENTS [after:int]|NOTE text|DRAIN node|UNDRAIN node|REMOVE node|\
+             REBALANCE|PLAN|HOTKEYS [count:int]|BIGKEYS [count:int [cursor]]|PREFIXES [count:int]|LOSS|\
+             RECOVER|ACCEPT-LOSS",
+    summary: "Inspects and operates the cluster, as `ringfort cluster` does",
     group: Group::Cluster,
     since: "0.1.0",
     arity: -2,

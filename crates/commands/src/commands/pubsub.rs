@@ -20,12 +20,14 @@ pub(super) const COMMANDS: &[Command] = &[
     SUBSCRIBE,
     Command {
         name: "psubscribe",
+        syntax: "pattern...",
         summary: "Subscribes to channels that match patterns",
         run: Run::Session(|cx, args| subscribe(cx, args, Kind::Pattern)),
         ..SUBSCRIBE
     },
     Command {
         name: "ssubscribe",
+        syntax: "channel...",
         since: "7.0.0",
         summary: "Subscribes to shard channels",
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
@@ -35,12 +37,14 @@ pub(super) const COMMANDS: &[Command] = &[
     UNSUBSCRIBE,
     Command {
         name: "punsubscribe",
+        syntax: "[pattern...]",
         summary: "Unsubscribes from patterns, or from all of them",
         run: Run::Session(|cx, args| unsubscribe(cx, args, Kind::Pattern)),
         ..UNSUBSCRIBE
     },
     Command {
         name: "sunsubscribe",
+        syntax: "[channel...]",
         since: "7.0.0",
         summary: "Unsubscribes from shard channels, or from all of them",
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
@@ -50,6 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
     PUBLISH,
     Command {
         name: "spublish",
+        syntax: "channel message",
         since: "7.0.0",
         summary: "Publishes a message to a shard channel",
         keys: &[KeySpec::at(1, KeyFlags::NOT_KEY)],
@@ -67,6 +72,7 @@ const BASE: Command = Command {
 
 const SUBSCRIBE: Command = Command {
     name: "subscribe",
+    syntax: "channel...",
     summary: "Subscribes to channels",
     complexity: "O(N) where N is the number of channels to subscribe to.",
     arity: -2,
@@ -77,6 +83,7 @@ const SUBSCRIBE: Command = Command {
 
 const UNSUBSCRIBE: Command = Command {
     name: "unsubscribe",
+    syntax: "[channel...]",
     summary: "Unsubscribes from channels, or from all of them",
     complexity: "O(N) where N is the number of channels to unsubscribe.",
     arity: -1,
@@ -86,6 +93,7 @@ const UNSUBSCRIBE: Command = Command {
 
 const PUBLISH: Command = Command {
     name: "publish",
+    syntax: "channel message",
     summary: "Publishes a message to a channel",
     complexity: "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number \
                  of subscribed patterns (by any client).",
@@ -114,7 +122,8 @@ const PUBSUB: Command = Command {
             -2,
             |cx, args| channels(cx, args, Kind::Channel),
             "Lists the channels that have subscribers",
-        ),
+        )
+        .taking("[pattern]"),
         BASE.named("numpat", "2.8.0", 2, numpat, "Counts the patterns that have subscribers"),
         BASE.named(
             "numsub",
@@ -122,41 +131,28 @@ const PUBSUB: Command = Command {
             -2,
             |cx, args| numsub(cx, args, Kind::Channel),
             "Counts the subscribers of channels",
-        ),
+        )
+        .taking("[channel...]"),
         BASE.named(
             "shardchannels",
             "7.0.0",
             -2,
             |cx, args| channels(cx, args, Kind::Shard),
             "Lists the shard channels that have subscribers",
-        ),
+        )
+        .taking("[pattern]"),
         BASE.named(
             "shardnumsub",
             "7.0.0",
             -2,
             |cx, args| numsub(cx, args, Kind::Shard),
             "Counts the subscribers of shard channels",
-        ),
-        help::help(Group::PubSub, "6.2.0", |cx, _| {
-            help::write(cx, "PUBSUB", HELP);
-            Ok(())
-        }),
+        )
+        .taking("[channel...]"),
+        help::help(Group::PubSub, "6.2.0"),
     ],
     ..Command::BASE
 };
-
-const HELP: &[&str] = &[
-    "CHANNELS [<pattern>]",
-    "    List the channels that have subscribers.",
-    "NUMPAT",
-    "    Count the patterns that have subscribers.",
-    "NUMSUB [<channel> ...]",
-    "    Count the subscribers of channels, excluding pattern subscribers.",
-    "SHARDCHANNELS [<pattern>]",
-    "    List the shard channels that have subscribers.",
-    "SHARDNUMSUB [<shardchannel> ...]",
-    "    Count the subscribers of shard channels.",
-];
 
 pub(super) const TOO_MANY: CommandError = CommandError::other("ERR the node has too many subscriptions");
 

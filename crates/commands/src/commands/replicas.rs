@@ -26,6 +26,7 @@ const BASE: Command = Command { group: Group::Server, flags: ADMIN.and(Flags::NO
 
 const REPLCONF: Command = Command {
     name: "replconf",
+    syntax: "[option value]...",
     summary: "Reports the capabilities and the offset of an external replica",
     since: "3.0.0",
     arity: -1,
@@ -36,6 +37,7 @@ const REPLCONF: Command = Command {
 
 const PSYNC: Command = Command {
     name: "psync",
+    syntax: "replication-id offset:int",
     summary: "Makes a Redis or Valkey server a replica of all nodes together",
     since: "2.8.0",
     arity: -3,

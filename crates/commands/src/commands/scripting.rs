@@ -12,9 +12,17 @@ use crate::scripting::Sha;
 
 pub(super) const COMMANDS: &[Command] = &[
     EVAL,
-    Command { name: "evalsha", since: "2.6.0", run: Run::Script(Script::Sha), summary: BY_SHA, ..EVAL },
+    Command {
+        name: "evalsha",
+        syntax: "sha1 numkeys:int [key...] [arg...]",
+        since: "2.6.0",
+        run: Run::Script(Script::Sha),
+        summary: BY_SHA,
+        ..EVAL
+    },
     Command {
         name: "eval_ro",
+        syntax: "script numkeys:int [key...] [arg...]",
         since: "7.0.0",
         summary: "Runs a read-only Lua script",
         flags: EVAL_RO,
@@ -23,6 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "evalsha_ro",
+        syntax: "sha1 numkeys:int [key...] [arg...]",
         since: "7.0.0",
         summary: "Runs a cached read-only script by its SHA1",
         flags: EVAL_RO,
@@ -32,6 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "fcall",
+        syntax: "function numkeys:int [key...] [arg...]",
         since: "7.0.0",
         summary: "Calls a function of a library",
         run: Run::Script(Script::Function),
@@ -39,6 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "fcall_ro",
+        syntax: "function numkeys:int [key...] [arg...]",
         since: "7.0.0",
         summary: "Calls a read-only function of a library",
         flags: EVAL_RO,
@@ -53,6 +64,7 @@ const BY_SHA: &str = "Runs a cached script by its SHA1";
 
 const EVAL: Command = Command {
     name: "eval",
+    syntax: "script numkeys:int [key...] [arg...]",
     summary: "Runs a script in Lua",
     group: Group::Scripting,
     since: "2.6.0",
@@ -86,16 +98,16 @@ const SCRIPT: Command = Command {
     complexity: "Depends on subcommand.",
     arity: -2,
     subcommands: &[
-        SUB.about("debug", "3.2.0", 3, About::Debug, "Not supported: there is no script debugger"),
-        SUB.about("exists", "2.6.0", -3, About::Exists, "Checks whether scripts are in the script cache"),
-        SUB.about("flush", "2.6.0", -2, About::Flush, "Clears the script cache"),
+        SUB.about("debug", "3.2.0", 3, About::Debug, "Not supported: there is no script debugger")
+            .taking("YES|SYNC|NO"),
+        SUB.about("exists", "2.6.0", -3, About::Exists, "Checks whether scripts are in the script cache")
+            .taking("sha1..."),
+        SUB.about("flush", "2.6.0", -2, About::Flush, "Clears the script cache").taking("[ASYNC|SYNC]"),
         SUB.about("kill", "2.6.0", 2, About::Kill, "Kills the running script"),
-        SUB.about("load", "2.6.0", 3, About::Load, "Caches a script on all nodes, and returns its SHA1"),
-        SUB.about("show", "8.0.0", 3, About::Show, "Returns the text of a script"),
-        help::help(Group::Scripting, "5.0.0", |cx, _| {
-            help::write(cx, "SCRIPT", HELP);
-            Ok(())
-        }),
+        SUB.about("load", "2.6.0", 3, About::Load, "Caches a script on all nodes, and returns its SHA1")
+            .taking("script"),
+        SUB.about("show", "8.0.0", 3, About::Show, "Returns the text of a script").taking("sha1"),
+        help::help(Group::Scripting, "5.0.0"),
     ],
     ..Command::BASE
 };
@@ -108,21 +120,6 @@ const SUB: Command = Command {
     complexity: "O(N) with N being the length of the scripts.",
     ..Command::BASE
 };
-
-const HELP: &[&str] = &[
-    "DEBUG (YES|SYNC|NO)",
-    "    Not supported: there is no script debugger.",
-    "EXISTS <sha1> [<sha1> ...]",
-    "    Check for each script whether it is in the script cache.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Clear the script cache.",
-    "KILL",
-    "    Kill the running script, if it has not written.",
-    "LOAD <script>",
-    "    Cache a script without running it.",
-    "SHOW <sha1>",
-    "    Return the text of a script.",
-];
 
 impl Command {
     pub(super) const fn about(

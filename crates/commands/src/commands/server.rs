@@ -41,6 +41,7 @@ const ROLE: Command = Command {
 
 const REPLICAOF: Command = Command {
     name: "replicaof",
+    syntax: "host port:int|NO ONE",
     summary: "Makes the cluster a replica of another server, or stops that with NO ONE",
     group: Group::Server,
     since: "5.0.0",
@@ -50,10 +51,12 @@ const REPLICAOF: Command = Command {
     ..Command::BASE
 };
 
-const SLAVEOF: Command = Command { name: "slaveof", since: "1.0.0", ..REPLICAOF };
+const SLAVEOF: Command =
+    Command { name: "slaveof", syntax: "host port:int|NO ONE", since: "1.0.0", ..REPLICAOF };
 
 const FAILOVER: Command = Command {
     name: "failover",
+    syntax: "[TO (host port:int [FORCE])] [ABORT] [TIMEOUT milliseconds:int]",
     summary: "Not supported: `ringfort cluster drain` moves the primary role off a node",
     group: Group::Server,
     since: "6.2.0",

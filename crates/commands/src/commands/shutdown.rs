@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[SHUTDOWN];
 
 const SHUTDOWN: Command = Command {
     name: "shutdown",
+    syntax: "[[NOSAVE|SAVE] [NOW] [FORCE] [SAFE] [FAILOVER]|ABORT]",
     summary: "Hands the shards of this node over to others, then stops it",
     group: Group::Server,
     complexity: "O(N) where N is the number of shards that are handed over",

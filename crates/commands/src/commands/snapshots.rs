@@ -31,6 +31,7 @@ const SAVE: Command = Command {
 
 const BGSAVE: Command = Command {
     name: "bgsave",
+    syntax: "[SCHEDULE]",
     summary: "Begins to save a snapshot of all nodes",
     complexity: "O(1)",
     arity: -1,

@@ -14,6 +14,7 @@ pub(super) const COMMANDS: &[Command] = &[WAIT, super::waitaof::WAITAOF];
 
 const WAIT: Command = Command {
     name: "wait",
+    syntax: "replicas:int milliseconds:int",
     summary: "Waits until a number of replicas have all writes of this connection, and returns how many do",
     group: Group::Generic,
     since: "3.0.0",

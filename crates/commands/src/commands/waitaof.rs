@@ -11,6 +11,7 @@ pub const NOTHING_SYNCED: &[u8] = b"*2\r\n:0\r\n:0\r\n";
 /// The handler serves the cases that do not block, such as transactions and scripts.
 pub(super) const WAITAOF: Command = Command {
     name: "waitaof",
+    syntax: "local:int replicas:int milliseconds:int",
     summary: "Reports that no append-only file has the writes of this connection; waits for the timeout if replicas are required",
     since: "7.2.0",
     arity: 4,

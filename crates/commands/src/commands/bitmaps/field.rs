@@ -14,6 +14,8 @@ use crate::commands::{
 
 pub(super) const BITFIELD: Command = Command {
     name: "bitfield",
+    syntax: "key [GET (encoding offset:int)|[OVERFLOW (WRAP|SAT|FAIL)] (SET (encoding offset:int \
+             value:int)|INCRBY (encoding offset:int increment:int))]...",
     summary: "Reads, sets and adds to integers at any bit of the string of a key",
     group: Group::Bitmap,
     since: "3.2.0",
@@ -33,6 +35,7 @@ pub(super) const BITFIELD: Command = Command {
 
 pub(super) const BITFIELD_RO: Command = Command {
     name: "bitfield_ro",
+    syntax: "key [GET (encoding offset:int)]...",
     summary: "Reads integers at any bit of the string of a key",
     group: Group::Bitmap,
     since: "6.0.0",

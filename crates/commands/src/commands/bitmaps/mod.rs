@@ -40,6 +40,7 @@ fn mask(offset: usize) -> u8 {
 
 const SETBIT: Command = Command {
     name: "setbit",
+    syntax: "key offset:int bit:int",
     summary: "Sets or clears a bit of a string and returns its previous value",
     group: Group::Bitmap,
     since: "2.2.0",
@@ -74,6 +75,7 @@ fn set_bit(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
 
 const GETBIT: Command = Command {
     name: "getbit",
+    syntax: "key offset:int",
     summary: "Returns a bit of the string of a key",
     group: Group::Bitmap,
     since: "2.2.0",
@@ -92,6 +94,7 @@ const GETBIT: Command = Command {
 
 const BITCOUNT: Command = Command {
     name: "bitcount",
+    syntax: "key [start:int [end:int [BYTE|BIT]]]",
     summary: "Counts the bits that are set in the string of a key, or in part of it",
     group: Group::Bitmap,
     since: "2.6.0",
@@ -162,6 +165,7 @@ fn count(bytes: &[u8], bits: Range<usize>) -> usize {
 
 const BITPOS: Command = Command {
     name: "bitpos",
+    syntax: "key bit:int [start:int [end:int [BYTE|BIT]]]",
     summary: "Finds the first bit of the string of a key that is set, or clear",
     group: Group::Bitmap,
     since: "2.8.7",
@@ -223,6 +227,7 @@ fn find(bytes: &[u8], bits: Range<usize>, wanted: bool) -> Option<usize> {
 
 const BITOP: Command = Command {
     name: "bitop",
+    syntax: "(AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE) destination:key key#1...",
     summary: "Combines the strings of several keys bit by bit and stores the result",
     group: Group::Bitmap,
     since: "2.6.0",

@@ -50,6 +50,21 @@ enum Trait<'a> {
     Idle(u64),
 }
 
+/// The syntax of one filter. It is a macro because `concat!` takes only literals.
+macro_rules! filter {
+    () => {
+        "ID id:int...|TYPE (NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB)|USER username|ADDR address|\
+         LADDR local-address|IP ip|NAME name|LIB-NAME library|LIB-VER version|DB db:int|FLAGS flags|\
+         CAPA capabilities|MAXAGE age-seconds:int|IDLE idle-seconds:int|SKIPME (YES|NO)|NOT-ID \
+         id:int...|NOT-TYPE (NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB)|NOT-USER username|NOT-ADDR \
+         address|NOT-LADDR local-address|NOT-IP ip|NOT-NAME name|NOT-LIB-NAME library|NOT-LIB-VER \
+         version|NOT-DB db:int|NOT-FLAGS flags|NOT-CAPA capabilities"
+    };
+}
+
+pub(super) const LIST_SYNTAX: &str = concat!("[", filter!(), "]...");
+pub(super) const KILL_SYNTAX: &str = concat!("address|(", filter!(), ")...");
+
 /// All filters of one command.
 #[derive(Debug, Default)]
 pub(super) struct Filter<'a> {

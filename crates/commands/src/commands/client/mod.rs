@@ -53,37 +53,71 @@ const PER_CLIENT: &str = "O(N) where N is the number of client connections";
 const SUBCOMMANDS: &[Command] = &[
     OWN.named("id", "5.0.0", 2, id, "Returns the id of the connection"),
     OWN.named("info", "6.2.0", 2, info, "Describes the connection"),
-    Command { complexity: PER_CLIENT, ..OTHERS.named("list", "2.4.0", -2, list, "Describes connections") },
-    Command { complexity: PER_CLIENT, ..OTHERS.named("kill", "2.4.0", -3, kill, "Closes connections") },
-    OWN.named("setname", "2.6.9", 3, set_name, "Names the connection"),
+    Command {
+        complexity: PER_CLIENT,
+        ..OTHERS
+            .named("list", "2.4.0", -2, list, "Describes the connections that match all filters")
+            .taking(filter::LIST_SYNTAX)
+    },
+    Command {
+        complexity: PER_CLIENT,
+        ..OTHERS
+            .named(
+                "kill",
+                "2.4.0",
+                -3,
+                kill,
+                "Closes the connections that match all filters; this one only with SKIPME NO",
+            )
+            .taking(filter::KILL_SYNTAX)
+    },
+    OWN.named("setname", "2.6.9", 3, set_name, "Names the connection").taking("name"),
     OWN.named("getname", "2.6.9", 2, get_name, "Returns the name of the connection"),
-    OWN.named("setinfo", "7.2.0", 4, set_info, "Sets the name or version of the client's library"),
-    OTHERS.named("no-evict", "7.0.0", 3, no_evict, "Exempts the connection from client eviction"),
+    OWN.named("setinfo", "7.2.0", 4, set_info, "Sets the name or version of the client's library")
+        .taking("LIB-NAME library|LIB-VER version"),
+    OTHERS
+        .named("no-evict", "7.0.0", 3, no_evict, "Exempts the connection from client eviction")
+        .taking("ON|OFF"),
     OWN.named(
         "no-touch",
         "7.2.0",
         3,
         no_touch,
         "Stops the connection's reads from updating the LRU/LFU state of keys",
-    ),
+    )
+    .taking("ON|OFF"),
     OWN.named(
         "sync-writes",
         "8.0.0",
         3,
         sync_writes,
         "Makes writes of the connection wait for all in-sync replicas",
-    ),
-    OWN.named("capa", "8.0.0", -3, capa, "Declares the capabilities of the client"),
-    OWN.named("import-source", "8.1.0", 3, import_source, "Accepts only OFF: import mode is not supported"),
-    OWN.named("reply", "3.2.0", 3, reply, "Switches replies on or off, or skips the next one"),
-    OTHERS.named("pause", "2.9.50", -3, pause, "Pauses the commands of all clients for a time"),
+    )
+    .taking("ON|OFF"),
+    OWN.named(
+        "capa",
+        "8.0.0",
+        -3,
+        capa,
+        "Declares the capabilities of the client; only REDIRECT has an effect",
+    )
+    .taking("capability..."),
+    OWN.named("import-source", "8.1.0", 3, import_source, "Accepts only OFF: import mode is not supported")
+        .taking("ON|OFF"),
+    OWN.named("reply", "3.2.0", 3, reply, "Switches replies on or off, or skips the next one")
+        .taking("ON|OFF|SKIP"),
+    OTHERS
+        .named("pause", "2.9.50", -3, pause, "Pauses the commands of all clients for a time")
+        .taking("milliseconds:int [WRITE|ALL]"),
     Command {
         complexity: "O(N) Where N is the number of paused clients",
         ..OTHERS.named("unpause", "6.2.0", 2, unpause, "Ends a pause")
     },
     Command {
         complexity: "O(log N) where N is the number of client connections",
-        ..OTHERS.named("unblock", "5.0.0", -3, unblock, "Ends the wait of a blocked client")
+        ..OTHERS
+            .named("unblock", "5.0.0", -3, unblock, "Ends the wait of a blocked client")
+            .taking("id:int [TIMEOUT|ERROR]")
     },
     OWN.named(
         "tracking",
@@ -91,7 +125,8 @@ const SUBCOMMANDS: &[Command] = &[
         -3,
         tracking::tracking,
         "Turns invalidation messages for client-side caching on or off",
-    ),
+    )
+    .taking("(ON|OFF) [REDIRECT id:int] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]"),
     OWN.named("trackinginfo", "6.2.0", 2, tracking::info, "Returns the tracking settings of the connection"),
     OWN.named(
         "getredir",
@@ -100,73 +135,9 @@ const SUBCOMMANDS: &[Command] = &[
         tracking::get_redir,
         "Returns the id of the connection that receives invalidation messages",
     ),
-    OWN.named("caching", "6.0.0", 3, tracking::caching, "Sets whether the next command's keys are tracked"),
-    help::help(Group::Connection, "5.0.0", |cx, _| {
-        help::write(cx, "CLIENT", HELP);
-        Ok(())
-    }),
-];
-
-const HELP: &[&str] = &[
-    "CACHING (YES|NO)",
-    "    Set whether the keys of the next command are tracked.",
-    "CAPA <capability> [<capability> ...]",
-    "    Declare the capabilities of the client. Only REDIRECT has an effect.",
-    "GETNAME",
-    "    Return the name of this connection.",
-    "GETREDIR",
-    "    Return the id of the connection that gets the invalidation messages of this one.",
-    "ID",
-    "    Return the id of this connection.",
-    "IMPORT-SOURCE (ON|OFF)",
-    "    Only OFF is accepted: import mode is not supported.",
-    "INFO",
-    "    Describe this connection.",
-    "KILL <ip:port>",
-    "    Close the connection that comes from <ip:port>.",
-    "KILL <filter> [<filter> ...]",
-    "    Close the connections that match all filters. This one is left out, unless SKIPME NO is given.",
-    "LIST [<filter> ...]",
-    "    Describe the connections that match all filters, one per line. Filters are:",
-    "    * ID <client-id> [<client-id> ...]",
-    "      One of these ids.",
-    "    * ADDR <ip:port>, LADDR <ip:port>, IP <ip>",
-    "      The client's address, the address that it has connected to, the client's host.",
-    "    * TYPE (NORMAL|PRIMARY|REPLICA|PUBSUB), USER <username>",
-    "      The client's type, the user as whom it is authenticated.",
-    "    * NAME <name>, LIB-NAME <name>, LIB-VER <version>",
-    "      The name of the connection, the name and the version of the client's library.",
-    "    * DB <db-id>, FLAGS <flags>, CAPA <capabilities>",
-    "      The selected database, flags or capabilities that the client must have.",
-    "    * NOT- before any of these",
-    "      The filter must not match.",
-    "    * MAXAGE <seconds>, IDLE <seconds>",
-    "      The client has connected, or last sent something, at least this long ago.",
-    "    * SKIPME (YES|NO)",
-    "      Leave this connection out.",
-    "NO-EVICT (ON|OFF)",
-    "    Exempt this connection from client eviction.",
-    "NO-TOUCH (ON|OFF)",
-    "    Stop this connection's reads from updating the LRU/LFU state of keys.",
-    "PAUSE <timeout> [WRITE|ALL]",
-    "    Pause all commands, or only writes, for <timeout> milliseconds.",
-    "REPLY (ON|OFF|SKIP)",
-    "    Switch replies to this connection on or off, or skip the next one.",
-    "SETINFO (LIB-NAME|LIB-VER) <text>",
-    "    Set the name or version of the client's library.",
-    "SETNAME <name>",
-    "    Name this connection.",
-    "SYNC-WRITES (ON|OFF)",
-    "    Answer the writes of this connection when replicas have them.",
-    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
-    "         [OPTIN] [OPTOUT] [NOLOOP]",
-    "    Send invalidation messages when keys that this connection has read change.",
-    "TRACKINGINFO",
-    "    Return the tracking settings of this connection.",
-    "UNBLOCK <client-id> [TIMEOUT|ERROR]",
-    "    End the wait of a blocked client.",
-    "UNPAUSE",
-    "    End a pause.",
+    OWN.named("caching", "6.0.0", 3, tracking::caching, "Sets whether the next command's keys are tracked")
+        .taking("YES|NO"),
+    help::help(Group::Connection, "5.0.0"),
 ];
 
 fn id(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {

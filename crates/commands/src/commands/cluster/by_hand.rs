@@ -18,45 +18,54 @@ const fn refused(name: &'static str, since: &'static str, arity: i8, run: Sessio
     }
 }
 
-pub(super) const ADDSLOTS: Command = refused("addslots", "3.0.0", -3, |_, _| slots());
-pub(super) const ADDSLOTSRANGE: Command = refused("addslotsrange", "7.0.0", -4, |_, _| slots());
-pub(super) const DELSLOTS: Command = refused("delslots", "3.0.0", -3, |_, _| slots());
-pub(super) const DELSLOTSRANGE: Command = refused("delslotsrange", "7.0.0", -4, |_, _| slots());
+pub(super) const ADDSLOTS: Command = refused("addslots", "3.0.0", -3, |_, _| slots()).taking("slot:int...");
+pub(super) const ADDSLOTSRANGE: Command =
+    refused("addslotsrange", "7.0.0", -4, |_, _| slots()).taking("(first:int last:int)...");
+pub(super) const DELSLOTS: Command = refused("delslots", "3.0.0", -3, |_, _| slots()).taking("slot:int...");
+pub(super) const DELSLOTSRANGE: Command =
+    refused("delslotsrange", "7.0.0", -4, |_, _| slots()).taking("(first:int last:int)...");
 pub(super) const FLUSHSLOTS: Command = refused("flushslots", "3.0.0", 2, |_, _| slots());
-pub(super) const SETSLOT: Command = refused("setslot", "3.0.0", -4, |_, _| slots());
+pub(super) const SETSLOT: Command = refused("setslot", "3.0.0", -4, |_, _| slots())
+    .taking("slot:int (IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE)");
 
-pub(super) const MIGRATION: Command = refused("migration", "8.4.0", -4, |_, _| slots());
-pub(super) const MIGRATESLOTS: Command = refused("migrateslots", "9.0.0", -4, |_, _| slots());
+pub(super) const MIGRATION: Command =
+    refused("migration", "8.4.0", -4, |_, _| slots()).taking("subcommand arg...");
+pub(super) const MIGRATESLOTS: Command =
+    refused("migrateslots", "9.0.0", -4, |_, _| slots()).taking("option arg...");
 pub(super) const CANCELSLOTMIGRATIONS: Command = refused("cancelslotmigrations", "9.0.0", 2, |_, _| slots());
 pub(super) const GETSLOTMIGRATIONS: Command = refused("getslotmigrations", "9.0.0", 2, |_, _| slots());
-pub(super) const SYNCSLOTS: Command = refused("syncslots", "8.4.0", -3, |_, _| slots());
+pub(super) const SYNCSLOTS: Command =
+    refused("syncslots", "8.4.0", -3, |_, _| slots()).taking("subcommand [arg...]");
 
 pub(super) const BUMPEPOCH: Command = refused("bumpepoch", "3.0.0", 2, |_, _| epochs());
-pub(super) const SET_CONFIG_EPOCH: Command = refused("set-config-epoch", "3.0.0", 3, |_, _| epochs());
+pub(super) const SET_CONFIG_EPOCH: Command =
+    refused("set-config-epoch", "3.0.0", 3, |_, _| epochs()).taking("epoch:int");
 
 pub(super) const MEET: Command = refused("meet", "3.0.0", -4, |_, _| {
     Err(CommandError::other(
         "ERR a node joins by itself: start it with `ringfort server --join HOST:PORT` of any node of the cluster",
     ))
-});
+}).taking("ip port:int [bus-port:int]");
 
 pub(super) const FORGET: Command = refused("forget", "3.0.0", 3, |_, _| {
     Err(CommandError::other(
         "ERR use `ringfort cluster remove NODE` to forget a node that is drained or dead",
     ))
-});
+})
+.taking("node-id");
 
 pub(super) const REPLICATE: Command = refused("replicate", "3.0.0", 3, |_, _| {
     Err(CommandError::other(
         "ERR nothing has to be done: the cluster places the replicas of every shard by itself",
     ))
-});
+})
+.taking("node-id");
 
 pub(super) const FAILOVER: Command = refused("failover", "3.0.0", -2, |_, _| {
     Err(CommandError::other(
         "ERR nothing has to be done when a node fails; use `ringfort cluster drain NODE` to move all shards off a node",
     ))
-});
+}).taking("[FORCE|TAKEOVER]");
 
 pub(super) const RESET: Command = Command {
     flags: Flags::ADMIN.and(Flags::STALE).and(Flags::NOSCRIPT),
@@ -65,7 +74,7 @@ pub(super) const RESET: Command = Command {
             "ERR use `ringfort cluster drain NODE` and then `ringfort cluster remove NODE` to take a node out of the \
              cluster",
         ))
-    })
+    }).taking("[HARD|SOFT]")
 };
 
 pub(super) const SAVECONFIG: Command = refused("saveconfig", "3.0.0", 2, |_, _| {

@@ -101,7 +101,7 @@ const SUBCOMMANDS: &[Command] = &[
     ),
     Command {
         complexity: "O(N) where N is the number of bytes in the key",
-        ..SUB.named("keyslot", "3.0.0", 3, key_slot, "Returns the slot of a key")
+        ..SUB.named("keyslot", "3.0.0", 3, key_slot, "Returns the slot of a key").taking("key:string")
     },
     SUB.named(
         "countkeysinslot",
@@ -109,10 +109,13 @@ const SUBCOMMANDS: &[Command] = &[
         3,
         count_keys_in_slot,
         "Returns the number of keys of a slot on this node",
-    ),
+    )
+    .taking("slot:int"),
     Command {
         complexity: "O(log(N)) where N is the number of requested keys",
-        ..SUB.named("getkeysinslot", "3.0.0", 4, get_keys_in_slot, "Returns keys of a slot on this node")
+        ..SUB
+            .named("getkeysinslot", "3.0.0", 4, get_keys_in_slot, "Returns keys of a slot on this node")
+            .taking("slot:int count:int")
     },
     Command {
         complexity: PER_NODE,
@@ -120,28 +123,28 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         flags: Flags::ADMIN.and(Flags::STALE),
-        ..SUB.named(
-            "replicas",
-            "5.0.0",
-            3,
-            replicas,
-            "Returns the nodes that hold replicas of a node's slots",
-        )
+        ..SUB
+            .named("replicas", "5.0.0", 3, replicas, "Returns the nodes that hold replicas of a node's slots")
+            .taking("node-id")
     },
     Command {
         flags: Flags::ADMIN.and(Flags::STALE),
-        ..SUB.named("slaves", "3.0.0", 3, replicas, "Returns the nodes that hold replicas of a node's slots")
+        ..SUB
+            .named("slaves", "3.0.0", 3, replicas, "Returns the nodes that hold replicas of a node's slots")
+            .taking("node-id")
     },
     Command {
         complexity: "O(N) where N is the number of failure reports",
         flags: Flags::ADMIN.and(Flags::STALE),
-        ..SUB.named(
-            "count-failure-reports",
-            "3.0.0",
-            3,
-            count_failure_reports,
-            "Returns 0: a quorum of voters detects failures",
-        )
+        ..SUB
+            .named(
+                "count-failure-reports",
+                "3.0.0",
+                3,
+                count_failure_reports,
+                "Returns 0: a quorum of voters detects failures",
+            )
+            .taking("node-id")
     },
     stats::SLOT_STATS,
     by_hand::ADDSLOTS,
@@ -163,43 +166,7 @@ const SUBCOMMANDS: &[Command] = &[
     by_hand::BUMPEPOCH,
     by_hand::SET_CONFIG_EPOCH,
     by_hand::SAVECONFIG,
-    help::help(Group::Cluster, "5.0.0", |cx, _| {
-        help::write(cx, "CLUSTER", HELP);
-        Ok(())
-    }),
-];
-
-const HELP: &[&str] = &[
-    "COUNT-FAILURE-REPORTS <node-id>",
-    "    Return 0: nodes do not report failures; a quorum of voters detects them.",
-    "COUNTKEYSINSLOT <slot>",
-    "    Return the number of keys of <slot> on this node.",
-    "GETKEYSINSLOT <slot> <count>",
-    "    Return up to <count> keys of <slot> on this node.",
-    "INFO",
-    "    Return the state of the cluster (on the cluster port).",
-    "KEYSLOT <key>",
-    "    Return the slot of <key>.",
-    "LINKS",
-    "    Return an empty list: links between nodes are not listed.",
-    "MYID",
-    "    Return the id of this node.",
-    "MYSHARDID",
-    "    Return the id of this node.",
-    "NODES",
-    "    List the nodes, one per line:",
-    "    <id> <ip:port@bus-port> <flags> <primary> <ping> <pong> <epoch> <link> <slot> ...",
-    "REPLICAS <node-id>",
-    "    Return the nodes that hold replicas of the slots of <node-id>.",
-    "SLOT-STATS SLOTSRANGE <first> <last> | ORDERBY <metric> [LIMIT <count>] [ASC | DESC]",
-    "    Return the number of keys in the slots that this node serves.",
-    "SHARDS",
-    "    Return the mapping of slots to nodes, and the health of the nodes.",
-    "SLOTS",
-    "    Return the mapping of slots to nodes: first slot, last slot, primary, replicas.",
-    "ADDSLOTS, ADDSLOTSRANGE, BUMPEPOCH, DELSLOTS, DELSLOTSRANGE, FAILOVER, FLUSHSLOTS, FORGET, MEET, REPLICATE, RESET,",
-    "SAVECONFIG, SET-CONFIG-EPOCH, SETSLOT",
-    "    Not supported: the cluster does this automatically, or use `ringfort cluster`.",
+    help::help(Group::Cluster, "5.0.0"),
 ];
 
 fn set_readonly(cx: &mut SessionCx<'_>, readonly: bool) -> Result<(), CommandError> {

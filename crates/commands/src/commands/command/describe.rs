@@ -1,7 +1,11 @@
 //! Writes the descriptions of a command for COMMAND INFO and COMMAND DOCS.
 
 use super::{
-    super::{Begin, Command, Find, Flags, KeySpec, Reply, generic::migrate},
+    super::{
+        Begin, Command, Find, Flags, KeySpec, Reply,
+        generic::migrate,
+        syntax::{self, Argument, Kind},
+    },
     Named,
     facts::{replaced, tips},
 };
@@ -144,12 +148,9 @@ fn number(out: &mut Reply, name: &str, value: i64) {
 pub(super) fn document(out: &mut Reply, named: Named) {
     let command = named.command;
     let replaced = replaced(&named.full_name());
-    let pairs = 4 + if replaced.is_some() { 3 } else { 0 } + usize::from(!command.subcommands.is_empty());
-    let pair = |out: &mut Reply, name: &str, value: &str| {
-        out.bulk(name.as_bytes());
-        out.bulk(value.as_bytes());
-    };
-    out.map(pairs);
+    let arguments = syntax::parse(command.syntax);
+    let lists = usize::from(!arguments.is_empty()) + usize::from(!command.subcommands.is_empty());
+    out.map(4 + if replaced.is_some() { 3 } else { 0 } + lists);
     pair(out, "summary", command.summary);
     pair(out, "since", command.since);
     pair(out, "group", command.group.name());
@@ -160,6 +161,9 @@ pub(super) fn document(out: &mut Reply, named: Named) {
         pair(out, "deprecated_since", since);
         pair(out, "replaced_by", by);
     }
+    if !arguments.is_empty() {
+        argument_list(out, &arguments);
+    }
     if !command.subcommands.is_empty() {
         out.bulk(b"subcommands");
         out.map(command.subcommands.len());
@@ -167,6 +171,54 @@ pub(super) fn document(out: &mut Reply, named: Named) {
             out.bulk(sub.full_name().as_bytes());
             document(out, sub);
         }
+    }
+}
+
+fn pair(out: &mut Reply, name: &str, value: &str) {
+    out.bulk(name.as_bytes());
+    out.bulk(value.as_bytes());
+}
+
+/// Writes the entry `arguments` of a command, a block or a choice.
+fn argument_list(out: &mut Reply, arguments: &[Argument]) {
+    out.bulk(b"arguments");
+    out.array(arguments.len());
+    arguments.iter().for_each(|each| argument(out, each));
+}
+
+fn argument(out: &mut Reply, argument: &Argument) {
+    let (kind, parts) = match &argument.kind {
+        Kind::Value { kind, .. } => (*kind, None),
+        Kind::Token => ("pure-token", None),
+        Kind::OneOf(parts) => ("oneof", Some(parts)),
+        Kind::Block(parts) => ("block", Some(parts)),
+    };
+    let flags = [
+        argument.is_optional.then_some("optional"),
+        argument.repeats.then_some("multiple"),
+        argument.repeats_token.then_some("multiple_token"),
+    ];
+    let has_flags = flags.iter().any(Option::is_some);
+    let entries = [argument.key_spec.is_some(), argument.token.is_some(), has_flags];
+    let name = argument.name();
+    out.map(3 + entries.into_iter().map(usize::from).sum::<usize>());
+    pair(out, "name", &name);
+    pair(out, "type", kind);
+    if parts.is_none() {
+        pair(out, "display_text", &name);
+    }
+    if let Some(index) = argument.key_spec {
+        number(out, "key_spec_index", index.into());
+    }
+    if let Some(token) = argument.token {
+        pair(out, "token", token);
+    }
+    if has_flags {
+        out.bulk(b"flags");
+        statuses(out, flags.into_iter().flatten());
+    }
+    if let Some(parts) = parts {
+        argument_list(out, parts);
     }
 }
 

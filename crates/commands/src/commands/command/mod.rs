@@ -32,54 +32,37 @@ const SUBCOMMANDS: &[Command] = &[
     SUB.named("count", "2.8.13", 2, count, "Returns the number of commands"),
     Command {
         complexity: "O(N) where N is the number of commands to look up",
-        ..SUB.named("docs", "7.0.0", -2, docs, "Documents commands")
+        ..SUB.named("docs", "7.0.0", -2, docs, "Documents commands").taking("[command...]")
     },
     Command {
         complexity: "O(N) where N is the number of arguments to the command",
-        ..SUB.named("getkeys", "2.8.13", -3, get_keys, "Extracts the keys from a command")
+        ..SUB
+            .named("getkeys", "2.8.13", -3, get_keys, "Extracts the keys from a command")
+            .taking("command [arg...]")
     },
     Command {
         complexity: "O(N) where N is the number of arguments to the command",
-        ..SUB.named(
-            "getkeysandflags",
-            "7.0.0",
-            -3,
-            get_keys_and_flags,
-            "Extracts the keys from a command, with their access flags",
-        )
+        ..SUB
+            .named(
+                "getkeysandflags",
+                "7.0.0",
+                -3,
+                get_keys_and_flags,
+                "Extracts the keys from a command, with their access flags",
+            )
+            .taking("command [arg...]")
     },
     Command {
         complexity: "O(N) where N is the number of commands to look up",
-        ..SUB.named("info", "2.8.13", -2, info, "Describes commands")
+        ..SUB.named("info", "2.8.13", -2, info, "Describes commands").taking("[command...]")
     },
     Command {
         complexity: "O(N) where N is the total number of commands",
-        ..SUB.named("list", "7.0.0", -2, list, "Returns the names of commands")
+        ..SUB
+            .named("list", "7.0.0", -2, list, "Returns the names of commands")
+            .taking("[FILTERBY (MODULE module|ACLCAT category|PATTERN pattern)]")
     },
-    Command {
-        acl: super::Acl::CONNECTION,
-        ..help::help(Group::Server, "5.0.0", |cx, _| {
-            help::write(cx, "COMMAND", HELP);
-            Ok(())
-        })
-    },
-];
-
-const HELP: &[&str] = &[
-    "(no subcommand)",
-    "    Describe all commands.",
-    "COUNT",
-    "    Return the number of commands.",
-    "DOCS [<command-name> ...]",
-    "    Document commands; all of them unless some are named.",
-    "GETKEYS <full-command>",
-    "    Extract the keys from a command.",
-    "GETKEYSANDFLAGS <full-command>",
-    "    Extract the keys from a command, with their access flags.",
-    "INFO [<command-name> ...]",
-    "    Describe commands; all of them unless some are named.",
-    "LIST [FILTERBY (MODULE <module-name>|ACLCAT <category>|PATTERN <pattern>)]",
-    "    Return the names of commands.",
+    Command { acl: super::Acl::CONNECTION, ..help::help(Group::Server, "5.0.0") },
 ];
 
 /// A command, or a subcommand with its container.
@@ -303,7 +286,7 @@ mod tests {
             "{config}"
         );
         assert!(asker.run("COMMAND INFO config|get").starts_with("*1 *10 $10 config|get :-3 *4 +admin "));
-        assert!(asker.run("COMMAND DOCS config|get").starts_with("*2 $10 config|get *8 $7 summary "));
+        assert!(asker.run("COMMAND DOCS config|get").starts_with("*2 $10 config|get *10 $7 summary "));
         assert_eq!(asker.run("COMMAND DOCS nosuch"), "*0 ");
     }
 

@@ -24,6 +24,7 @@ use crate::{
 
 pub(super) const CLUSTERSCAN: Command = Command {
     name: "clusterscan",
+    syntax: "cursor [MATCH pattern] [COUNT count:int] [TYPE type] [SLOT slot:int]",
     summary: "Iterates over the keys of the cluster, with a cursor that routes to the next node",
     group: Group::Cluster,
     since: "9.1.0",

@@ -33,6 +33,7 @@ pub(super) const DBSIZE: Command = Command {
 
 pub(super) const KEYS: Command = Command {
     name: "keys",
+    syntax: "pattern",
     summary: "Returns the names of all keys that match a pattern",
     complexity: "O(N) where N is the number of keys in the database",
     arity: 2,
@@ -80,6 +81,7 @@ pub(super) const RANDOMKEY: Command = Command {
 
 pub(super) const FLUSHDB: Command = Command {
     name: "flushdb",
+    syntax: "[ASYNC|SYNC]",
     summary: "Removes all keys of the database",
     group: Group::Server,
     complexity: "O(S) where S is the number of slots; memory is freed in the background",
@@ -93,6 +95,7 @@ pub(super) const FLUSHDB: Command = Command {
 
 pub(super) const FLUSHALL: Command = Command {
     name: "flushall",
+    syntax: "[ASYNC|SYNC]",
     summary: "Removes all keys of all databases",
     run: Run::EachShard(|cx, args| flush(cx, args, None, b"FLUSHALL")),
     ..FLUSHDB
@@ -100,6 +103,7 @@ pub(super) const FLUSHALL: Command = Command {
 
 pub(super) const SWAPDB: Command = Command {
     name: "swapdb",
+    syntax: "db1:int db2:int",
     summary: "Swaps two databases",
     group: Group::Server,
     since: "4.0.0",

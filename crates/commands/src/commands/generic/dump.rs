@@ -17,6 +17,7 @@ use crate::{
 
 pub(super) const DUMP: Command = Command {
     name: "dump",
+    syntax: "key",
     summary: "Returns a value serialized in the RDB format",
     since: "2.6.0",
     complexity: "O(N) where N is the size of the value",
@@ -39,6 +40,7 @@ pub(super) const DUMP: Command = Command {
 /// keys themselves.
 pub(super) const RESTORE: Command = Command {
     name: "restore",
+    syntax: "key ttl:int payload [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ frequency:int]",
     summary: "Creates a key from the output of DUMP",
     complexity: "O(N) where N is the size of the value; for sorted sets O(N*log(N))",
     arity: -4,
@@ -52,6 +54,7 @@ pub(super) const RESTORE: Command = Command {
 /// Redis nodes send this command to each other when they move a slot.
 pub(super) const RESTORE_ASKING: Command = Command {
     name: "restore-asking",
+    syntax: "key ttl:int payload [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ frequency:int]",
     summary: "Same as RESTORE: slots never move key by key, so clients never get ASK",
     since: "3.0.0",
     flags: RESTORE.flags.and(Flags::ASKING),

@@ -30,6 +30,7 @@ const TELLS: Command = Command {
 
 pub(super) const EXPIRE: Command = Command {
     name: "expire",
+    syntax: "key seconds:int [NX|XX|GT|LT]",
     summary: "Sets the TTL of a key in seconds",
     run: Run::Data(|cx, args| set_deadline(cx, args, Expiry::Ex, "expire")),
     ..SETS
@@ -37,6 +38,7 @@ pub(super) const EXPIRE: Command = Command {
 
 pub(super) const PEXPIRE: Command = Command {
     name: "pexpire",
+    syntax: "key milliseconds:int [NX|XX|GT|LT]",
     summary: "Sets the TTL of a key in milliseconds",
     since: "2.6.0",
     run: Run::Data(|cx, args| set_deadline(cx, args, Expiry::Px, "pexpire")),
@@ -45,6 +47,7 @@ pub(super) const PEXPIRE: Command = Command {
 
 pub(super) const EXPIREAT: Command = Command {
     name: "expireat",
+    syntax: "key unix-seconds:time [NX|XX|GT|LT]",
     summary: "Sets the expiration time of a key as a Unix time in seconds",
     since: "1.2.0",
     run: Run::Data(|cx, args| set_deadline(cx, args, Expiry::ExAt, "expireat")),
@@ -53,6 +56,7 @@ pub(super) const EXPIREAT: Command = Command {
 
 pub(super) const PEXPIREAT: Command = Command {
     name: "pexpireat",
+    syntax: "key unix-milliseconds:time [NX|XX|GT|LT]",
     summary: "Sets the expiration time of a key as a Unix time in milliseconds",
     since: "2.6.0",
     run: Run::Data(|cx, args| set_deadline(cx, args, Expiry::PxAt, "pexpireat")),
@@ -61,6 +65,7 @@ pub(super) const PEXPIREAT: Command = Command {
 
 pub(super) const TTL: Command = Command {
     name: "ttl",
+    syntax: "key",
     summary: "Returns the TTL of a key in seconds",
     run: Run::Data(|cx, _| tell(cx, |deadline, now| in_seconds(deadline.saturating_sub(now)))),
     ..TELLS
@@ -68,6 +73,7 @@ pub(super) const TTL: Command = Command {
 
 pub(super) const PTTL: Command = Command {
     name: "pttl",
+    syntax: "key",
     summary: "Returns the TTL of a key in milliseconds",
     since: "2.6.0",
     run: Run::Data(|cx, _| tell(cx, u64::saturating_sub)),
@@ -76,6 +82,7 @@ pub(super) const PTTL: Command = Command {
 
 pub(super) const EXPIRETIME: Command = Command {
     name: "expiretime",
+    syntax: "key",
     summary: "Returns the expiration time of a key as a Unix time in seconds",
     since: "7.0.0",
     run: Run::Data(|cx, _| tell(cx, |deadline, _| in_seconds(deadline))),
@@ -84,6 +91,7 @@ pub(super) const EXPIRETIME: Command = Command {
 
 pub(super) const PEXPIRETIME: Command = Command {
     name: "pexpiretime",
+    syntax: "key",
     summary: "Returns the expiration time of a key as a Unix time in milliseconds",
     since: "7.0.0",
     run: Run::Data(|cx, _| tell(cx, |deadline, _| deadline)),
@@ -92,6 +100,7 @@ pub(super) const PEXPIRETIME: Command = Command {
 
 pub(super) const PERSIST: Command = Command {
     name: "persist",
+    syntax: "key",
     summary: "Removes the TTL of a key",
     since: "2.2.0",
     arity: 2,

@@ -24,6 +24,8 @@ const MOVED: KeyFlags = KeyFlags::RW.and(KeyFlags::ACCESS).and(KeyFlags::DELETE)
 /// Transactions and scripts hold the locks of shards, so they cannot wait for another server.
 pub(super) const MIGRATE: Command = Command {
     name: "migrate",
+    syntax: "host port:int (key|'') db:int milliseconds:int [COPY] [REPLACE] [AUTH password|AUTH2 \
+             (username password)] [KEYS key#1...]",
     summary: "Moves or copies keys to another server",
     since: "2.6.0",
     complexity: "O(N) where N is the size of the values",

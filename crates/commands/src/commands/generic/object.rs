@@ -27,6 +27,7 @@ const LOOKS: Command = Command {
 
 const ENCODING: Command = Command {
     name: "encoding",
+    syntax: "key",
     summary: "Returns the internal encoding of a value",
     run: Run::Data(|cx, _| {
         match cx.db.peek(cx.key(0)) {
@@ -40,6 +41,7 @@ const ENCODING: Command = Command {
 
 const FREQ: Command = Command {
     name: "freq",
+    syntax: "key",
     summary: "Returns the logarithmic access frequency of a key",
     since: "4.0.0",
     run: Run::Data(|cx, _| {
@@ -52,6 +54,7 @@ const FREQ: Command = Command {
 
 const IDLETIME: Command = Command {
     name: "idletime",
+    syntax: "key",
     summary: "Returns the idle time of a key in seconds",
     run: Run::Data(|cx, _| {
         let text = "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
@@ -63,6 +66,7 @@ const IDLETIME: Command = Command {
 
 const REFCOUNT: Command = Command {
     name: "refcount",
+    syntax: "key",
     summary: "Returns the reference count of a value, which is always 1",
     run: Run::Data(|cx, _| {
         match cx.db.peek(cx.key(0)) {

@@ -13,6 +13,7 @@ const COUNTS: Command = Command {
 
 pub(super) const DEL: Command = Command {
     name: "del",
+    syntax: "key...",
     summary: "Removes keys, and returns the number removed",
     flags: Flags::WRITE,
     keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM.and(KeyFlags::DELETE))],
@@ -22,6 +23,7 @@ pub(super) const DEL: Command = Command {
 
 pub(super) const UNLINK: Command = Command {
     name: "unlink",
+    syntax: "key...",
     summary: "Same as DEL: both free memory in the background",
     since: "4.0.0",
     flags: Flags::WRITE.and(Flags::FAST),
@@ -32,6 +34,7 @@ pub(super) const UNLINK: Command = Command {
 
 pub(super) const EXISTS: Command = Command {
     name: "exists",
+    syntax: "key...",
     summary: "Counts the keys that exist; a key that is named twice counts twice",
     flags: Flags::READONLY.and(Flags::FAST),
     keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
@@ -44,6 +47,7 @@ pub(super) const EXISTS: Command = Command {
 
 pub(super) const TOUCH: Command = Command {
     name: "touch",
+    syntax: "key...",
     summary: "Updates the access time of keys, and counts those that exist",
     since: "3.2.1",
     flags: Flags::READONLY.and(Flags::FAST),
@@ -57,6 +61,7 @@ pub(super) const TOUCH: Command = Command {
 
 pub(super) const TYPE: Command = Command {
     name: "type",
+    syntax: "key",
     summary: "Returns the type of a key's value",
     arity: 2,
     flags: Flags::READONLY.and(Flags::FAST),

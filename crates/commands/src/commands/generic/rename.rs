@@ -15,6 +15,7 @@ use crate::{
 
 pub(super) const RENAME: Command = Command {
     name: "rename",
+    syntax: "key new-key:key#1",
     summary: "Renames a key, overwriting the destination",
     complexity: "O(N) where N is the number of elements, which are logged",
     arity: 3,
@@ -35,6 +36,7 @@ pub(super) const RENAME: Command = Command {
 
 pub(super) const RENAMENX: Command = Command {
     name: "renamenx",
+    syntax: "key new-key:key#1",
     summary: "Renames a key if the destination does not exist",
     flags: Flags::WRITE.and(Flags::FAST),
     keys: &[
@@ -51,6 +53,7 @@ pub(super) const RENAMENX: Command = Command {
 
 pub(super) const COPY: Command = Command {
     name: "copy",
+    syntax: "source:key destination:key#1 [DB db:int] [REPLACE]",
     summary: "Copies a value, with its TTL, to another key",
     since: "6.2.0",
     complexity: "O(N) where N is the number of elements",
@@ -84,6 +87,7 @@ pub(super) const COPY: Command = Command {
 
 pub(super) const MOVE: Command = Command {
     name: "move",
+    syntax: "key db:int",
     summary: "Moves a key to another database",
     complexity: "O(N) where N is the number of elements, which are logged",
     arity: 3,

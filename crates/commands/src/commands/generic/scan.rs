@@ -23,6 +23,7 @@ const SLOTS: u16 = 16384;
 
 pub(super) const SCAN: Command = Command {
     name: "scan",
+    syntax: "cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]",
     summary: "Iterates over the keys of the database",
     since: "2.8.0",
     complexity: "O(1) for each key that is visited; O(N) for all",

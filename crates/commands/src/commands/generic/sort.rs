@@ -44,6 +44,8 @@ const OPTIONS: &[(&str, u8)] = &[("by", 1), ("get", 1), ("limit", 2), ("store", 
 
 pub(super) const SORT: Command = Command {
     name: "sort",
+    syntax: "key [BY pattern#1] [LIMIT (offset:int count:int)] [GET pattern#1]... [ASC|DESC] [ALPHA] \
+             [STORE destination:key#2]",
     summary: "Sorts a list, a set or a sorted set, optionally by external keys; may store the result",
     flags: Flags::WRITE.and(Flags::DENYOOM),
     keys: &[
@@ -65,6 +67,7 @@ pub(super) const SORT: Command = Command {
 
 pub(super) const SORT_RO: Command = Command {
     name: "sort_ro",
+    syntax: "key [BY pattern#1] [LIMIT (offset:int count:int)] [GET pattern#1]... [ASC|DESC] [ALPHA]",
     summary: "Sorts a list, a set or a sorted set, optionally by external keys",
     since: "7.0.0",
     complexity: "O(N+M*log(M)) where N is the number of elements and M the number of those that are returned",

@@ -52,6 +52,7 @@ const DESTINATION: KeyFlags = KeyFlags::OW.and(KeyFlags::UPDATE);
 
 const GEOADD: Command = Command {
     name: "geoadd",
+    syntax: "key [NX|XX] [CH] (longitude:double latitude:double member)...",
     summary: "Adds members with their positions to a sorted set, or moves them",
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
     arity: -5,

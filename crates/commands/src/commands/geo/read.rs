@@ -7,6 +7,7 @@ use crate::commands::{Command, CommandError, Cx, Done, Reply, Run, zsets::zset_o
 
 pub(super) const GEODIST: Command = Command {
     name: "geodist",
+    syntax: "key member1 member2 [M|KM|FT|MI]",
     summary: "Returns the distance between two members",
     complexity: "O(log(N))",
     arity: -4,
@@ -28,6 +29,7 @@ pub(super) const GEODIST: Command = Command {
 
 pub(super) const GEOHASH: Command = Command {
     name: "geohash",
+    syntax: "key [member...]",
     summary: "Returns the positions of members as standard geohashes",
     complexity: "O(log(N)) for each member requested, where N is the number of elements in the sorted set.",
     arity: -2,
@@ -42,6 +44,7 @@ pub(super) const GEOHASH: Command = Command {
 
 pub(super) const GEOPOS: Command = Command {
     name: "geopos",
+    syntax: "key [member...]",
     summary: "Returns the longitudes and latitudes of members",
     complexity: "O(N) where N is the number of members requested.",
     arity: -2,

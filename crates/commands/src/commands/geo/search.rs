@@ -28,6 +28,9 @@ const fn behind(word: &'static str, from: i8) -> KeySpec {
 
 pub(super) const GEORADIUS: Command = Command {
     name: "georadius",
+    syntax: "key longitude:double latitude:double radius:double (M|KM|FT|MI) [WITHCOORD] [WITHDIST] \
+             [WITHHASH] [COUNT count:int [ANY]] [ASC|DESC] [STORE destination:key#1|STOREDIST \
+             destination:key#2]",
     summary: "Finds members within a distance of a point; may store them",
     complexity: RADIUS_COMPLEXITY,
     arity: -6,
@@ -39,6 +42,8 @@ pub(super) const GEORADIUS: Command = Command {
 
 pub(super) const GEORADIUS_RO: Command = Command {
     name: "georadius_ro",
+    syntax: "key longitude:double latitude:double radius:double (M|KM|FT|MI) [WITHCOORD] [WITHDIST] \
+             [WITHHASH] [COUNT count:int [ANY]] [ASC|DESC]",
     summary: "Finds members within a distance of a point",
     since: "3.2.10",
     complexity: RADIUS_COMPLEXITY,
@@ -49,6 +54,8 @@ pub(super) const GEORADIUS_RO: Command = Command {
 
 pub(super) const GEORADIUSBYMEMBER: Command = Command {
     name: "georadiusbymember",
+    syntax: "key member radius:double (M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count:int \
+             [ANY]] [ASC|DESC] [STORE destination:key#1|STOREDIST destination:key#2]",
     summary: "Finds members within a distance of a member; may store them",
     arity: -5,
     keys: &[KeySpec::at(1, SOURCE), behind("STORE", 5), behind("STOREDIST", 5)],
@@ -58,6 +65,8 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
 
 pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
     name: "georadiusbymember_ro",
+    syntax: "key member radius:double (M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count:int \
+             [ANY]] [ASC|DESC]",
     summary: "Finds members within a distance of a member",
     arity: -5,
     run: Run::Data(|cx, args| search(cx, args, Syntax::Member { stores: false })),
@@ -66,6 +75,10 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
 
 pub(super) const GEOSEARCH: Command = Command {
     name: "geosearch",
+    syntax: "key [FROMMEMBER member|FROMLONLAT (longitude:double latitude:double)] (BYRADIUS radius:double \
+             (M|KM|FT|MI)|BYBOX width:double height:double (M|KM|FT|MI)|BYPOLYGON vertices:int \
+             (longitude:double latitude:double)...) [ASC|DESC] [COUNT count:int [ANY]] [WITHCOORD] \
+             [WITHDIST] [WITHHASH]",
     summary: "Finds members within a circle, a box or a polygon",
     since: "6.2.0",
     complexity: SEARCH_COMPLEXITY,
@@ -76,6 +89,10 @@ pub(super) const GEOSEARCH: Command = Command {
 
 pub(super) const GEOSEARCHSTORE: Command = Command {
     name: "geosearchstore",
+    syntax: "destination:key source:key#1 [FROMMEMBER member|FROMLONLAT (longitude:double \
+             latitude:double)] (BYRADIUS radius:double (M|KM|FT|MI)|BYBOX width:double height:double (M|KM|\
+             FT|MI)|BYPOLYGON vertices:int (longitude:double latitude:double)...) [ASC|DESC] [COUNT \
+             count:int [ANY]] [STOREDIST]",
     summary: "Stores the members within a circle, a box or a polygon at another key",
     arity: -8,
     flags: Flags::WRITE.and(Flags::DENYOOM),

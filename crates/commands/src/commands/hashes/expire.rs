@@ -36,6 +36,7 @@ const TELLS: Command = Command {
 
 pub(super) const HEXPIRE: Command = Command {
     name: "hexpire",
+    syntax: "key seconds:int [NX|XX|GT|LT] FIELDS (numfields:int field...)",
     summary: "Sets the TTL of hash fields in seconds",
     run: Run::Data(|cx, args| set_deadlines(cx, args, Expiry::Ex, "hexpire")),
     ..SETS
@@ -43,6 +44,7 @@ pub(super) const HEXPIRE: Command = Command {
 
 pub(super) const HPEXPIRE: Command = Command {
     name: "hpexpire",
+    syntax: "key milliseconds:int [NX|XX|GT|LT] FIELDS (numfields:int field...)",
     summary: "Sets the TTL of hash fields in milliseconds",
     run: Run::Data(|cx, args| set_deadlines(cx, args, Expiry::Px, "hpexpire")),
     ..SETS
@@ -50,6 +52,7 @@ pub(super) const HPEXPIRE: Command = Command {
 
 pub(super) const HEXPIREAT: Command = Command {
     name: "hexpireat",
+    syntax: "key unix-seconds:time [NX|XX|GT|LT] FIELDS (numfields:int field...)",
     summary: "Sets the expiration time of hash fields as a Unix time in seconds",
     run: Run::Data(|cx, args| set_deadlines(cx, args, Expiry::ExAt, "hexpireat")),
     ..SETS
@@ -57,6 +60,7 @@ pub(super) const HEXPIREAT: Command = Command {
 
 pub(super) const HPEXPIREAT: Command = Command {
     name: "hpexpireat",
+    syntax: "key unix-milliseconds:time [NX|XX|GT|LT] FIELDS (numfields:int field...)",
     summary: "Sets the expiration time of hash fields as a Unix time in milliseconds",
     run: Run::Data(|cx, args| set_deadlines(cx, args, Expiry::PxAt, "hpexpireat")),
     ..SETS
@@ -64,6 +68,7 @@ pub(super) const HPEXPIREAT: Command = Command {
 
 pub(super) const HPERSIST: Command = Command {
     name: "hpersist",
+    syntax: "key FIELDS (numfields:int field...)",
     summary: "Removes the TTL of hash fields",
     arity: -5,
     run: Run::Data(persist),
@@ -72,6 +77,7 @@ pub(super) const HPERSIST: Command = Command {
 
 pub(super) const HTTL: Command = Command {
     name: "httl",
+    syntax: "key FIELDS (numfields:int field...)",
     summary: "Returns the TTL of hash fields in seconds",
     run: Run::Data(|cx, args| tell(cx, args, |deadline, now| in_seconds(deadline.saturating_sub(now)))),
     ..TELLS
@@ -79,6 +85,7 @@ pub(super) const HTTL: Command = Command {
 
 pub(super) const HPTTL: Command = Command {
     name: "hpttl",
+    syntax: "key FIELDS (numfields:int field...)",
     summary: "Returns the TTL of hash fields in milliseconds",
     run: Run::Data(|cx, args| tell(cx, args, u64::saturating_sub)),
     ..TELLS
@@ -86,6 +93,7 @@ pub(super) const HPTTL: Command = Command {
 
 pub(super) const HEXPIRETIME: Command = Command {
     name: "hexpiretime",
+    syntax: "key FIELDS (numfields:int field...)",
     summary: "Returns the expiration time of hash fields as a Unix time in seconds",
     run: Run::Data(|cx, args| tell(cx, args, |deadline, _| in_seconds(deadline))),
     ..TELLS
@@ -93,6 +101,7 @@ pub(super) const HEXPIRETIME: Command = Command {
 
 pub(super) const HPEXPIRETIME: Command = Command {
     name: "hpexpiretime",
+    syntax: "key FIELDS (numfields:int field...)",
     summary: "Returns the expiration time of hash fields as a Unix time in milliseconds",
     run: Run::Data(|cx, args| tell(cx, args, |deadline, _| deadline)),
     ..TELLS

@@ -95,6 +95,8 @@ const BASE: Command = Command {
 
 pub(super) const HGETEX: Command = Command {
     name: "hgetex",
+    syntax: "key [EX seconds:int|PX milliseconds:int|EXAT unix-seconds:time|PXAT unix-milliseconds:time|\
+             PERSIST] FIELDS (numfields:int field...)",
     summary: "Returns the values of hash fields, and sets or clears their TTLs",
     keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::ACCESS))],
     run: Run::Data(get_with),
@@ -103,6 +105,8 @@ pub(super) const HGETEX: Command = Command {
 
 pub(super) const HSETEX: Command = Command {
     name: "hsetex",
+    syntax: "key [NX|XX] [FNX|FXX] [EX seconds:int|PX milliseconds:int|EXAT unix-seconds:time|PXAT \
+             unix-milliseconds:time|KEEPTTL] FIELDS (numfields:int (field value)...)",
     summary: "Sets hash fields, optionally on a condition, and sets, clears or keeps their TTLs",
     arity: -6,
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
@@ -113,6 +117,7 @@ pub(super) const HSETEX: Command = Command {
 
 pub(super) const HGETDEL: Command = Command {
     name: "hgetdel",
+    syntax: "key FIELDS (numfields:int field...)",
     summary: "Returns the values of fields of a hash and removes the fields",
     since: "9.1.0",
     complexity: "O(N) where N is the number of fields to be retrieved and deleted.",

@@ -27,6 +27,7 @@ const FAST: Flags = Flags::READONLY.and(Flags::FAST);
 
 pub(super) const HGET: Command = Command {
     name: "hget",
+    syntax: "key field",
     summary: "Returns the value of a field of a hash",
     arity: 3,
     flags: FAST,
@@ -47,6 +48,7 @@ fn field<'s>(db: &'s Db<'_>, key: Key<'_>, field: &[u8]) -> Result<Option<Item<'
 
 pub(super) const HMGET: Command = Command {
     name: "hmget",
+    syntax: "key field...",
     summary: "Returns the values of several fields of a hash",
     complexity: "O(N) where N is the number of fields being requested.",
     arity: -3,
@@ -68,6 +70,7 @@ pub(super) const HMGET: Command = Command {
 
 pub(super) const HGETALL: Command = Command {
     name: "hgetall",
+    syntax: "key",
     summary: "Returns all fields of a hash with their values",
     complexity: "O(N) where N is the size of the hash.",
     arity: 2,
@@ -87,6 +90,7 @@ pub(super) const HGETALL: Command = Command {
 
 pub(super) const HKEYS: Command = Command {
     name: "hkeys",
+    syntax: "key",
     summary: "Returns all fields of a hash",
     complexity: "O(N) where N is the size of the hash.",
     arity: 2,
@@ -96,6 +100,7 @@ pub(super) const HKEYS: Command = Command {
 
 pub(super) const HVALS: Command = Command {
     name: "hvals",
+    syntax: "key",
     summary: "Returns all values of a hash",
     complexity: "O(N) where N is the size of the hash.",
     arity: 2,
@@ -115,6 +120,7 @@ fn write_each(cx: &mut Cx<'_>, of: for<'i> fn(Item<'i>, Item<'i>) -> Item<'i>) -
 
 pub(super) const HLEN: Command = Command {
     name: "hlen",
+    syntax: "key",
     summary: "Returns the number of fields of a hash",
     arity: 2,
     flags: FAST,
@@ -129,6 +135,7 @@ pub(super) const HLEN: Command = Command {
 
 pub(super) const HEXISTS: Command = Command {
     name: "hexists",
+    syntax: "key field",
     summary: "Checks whether a hash has a field",
     arity: 3,
     flags: FAST,
@@ -143,6 +150,7 @@ pub(super) const HEXISTS: Command = Command {
 
 pub(super) const HSTRLEN: Command = Command {
     name: "hstrlen",
+    syntax: "key field",
     summary: "Returns the length of the value of a field of a hash",
     since: "3.2.0",
     arity: 3,
@@ -158,6 +166,7 @@ pub(super) const HSTRLEN: Command = Command {
 
 pub(super) const HRANDFIELD: Command = Command {
     name: "hrandfield",
+    syntax: "key [count:int [WITHVALUES]]",
     summary: "Returns fields of a hash chosen at random, with their values if asked",
     since: "6.2.0",
     complexity: "O(N) where N is the number of fields returned",
@@ -275,6 +284,7 @@ const TOO_MANY: CommandError = CommandError::other("ERR value is out of range");
 
 pub(super) const HSCAN: Command = Command {
     name: "hscan",
+    syntax: "key cursor:int [MATCH pattern] [COUNT count:int] [NOVALUES]",
     summary: "Iterates over the fields of a hash and their values, or the fields alone",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to \

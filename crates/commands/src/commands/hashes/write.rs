@@ -20,6 +20,7 @@ const SET: Command = Command {
 
 pub(super) const HSET: Command = Command {
     name: "hset",
+    syntax: "key (field value)...",
     summary: "Sets fields of a hash; creates the hash if it does not exist",
     complexity: "O(1) for each field/value pair added, so O(N) to add N field/value pairs when the command is called \
                  with multiple field/value pairs.",
@@ -34,6 +35,7 @@ pub(super) const HSET: Command = Command {
 
 pub(super) const HMSET: Command = Command {
     name: "hmset",
+    syntax: "key (field value)...",
     summary: "Sets fields of a hash",
     complexity: "O(N) where N is the number of fields being set.",
     arity: -4,
@@ -58,6 +60,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>, name: &'static str) -> Result<usize, Com
 
 pub(super) const HSETNX: Command = Command {
     name: "hsetnx",
+    syntax: "key field value",
     summary: "Sets a field of a hash if the field does not exist",
     arity: 4,
     keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::INSERT))],
@@ -77,6 +80,7 @@ pub(super) const HSETNX: Command = Command {
 
 pub(super) const HDEL: Command = Command {
     name: "hdel",
+    syntax: "key field...",
     summary: "Removes fields of a hash; removes the hash if none is left",
     complexity: "O(N) where N is the number of fields to be removed.",
     arity: -3,
@@ -93,6 +97,7 @@ pub(super) const HDEL: Command = Command {
 
 pub(super) const HINCRBY: Command = Command {
     name: "hincrby",
+    syntax: "key field increment:int",
     summary: "Adds an integer to the value of a field of a hash, which counts as 0 if it has none",
     arity: 4,
     keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::ACCESS).and(KeyFlags::UPDATE))],
@@ -117,6 +122,7 @@ pub(super) const HINCRBY: Command = Command {
 
 pub(super) const HINCRBYFLOAT: Command = Command {
     name: "hincrbyfloat",
+    syntax: "key field increment:double",
     summary: "Adds a number to the value of a field of a hash, which counts as 0 if it has none",
     since: "2.6.0",
     arity: 4,

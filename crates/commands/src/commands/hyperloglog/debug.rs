@@ -18,6 +18,7 @@ use crate::{
 
 pub(super) const PFDEBUG: Command = Command {
     name: "pfdebug",
+    syntax: "(GETREG|DECODE|ENCODING|TODENSE) key",
     summary: "Shows the internal representation of a HyperLogLog",
     complexity: "N/A",
     arity: 3,
@@ -96,6 +97,7 @@ const SPARSE: u32 = 100;
 
 pub(super) const PFSELFTEST: Command = Command {
     name: "pfselftest",
+    syntax: "",
     summary: "Tests that the sparse and dense HyperLogLog encodings agree and are accurate",
     complexity: "N/A",
     arity: 1,

@@ -50,6 +50,7 @@ impl From<Corrupt> for CommandError {
 
 const PFADD: Command = Command {
     name: "pfadd",
+    syntax: "key [element...]",
     summary: "Adds elements to a HyperLogLog; creates it if it does not exist",
     group: Group::HyperLogLog,
     since: "2.8.9",
@@ -146,6 +147,7 @@ fn raise(value: &mut Vec<u8>, index: usize, rank: u8, most: usize) -> Result<boo
 /// a place for it. A replica does not store it, but gets it from its primary.
 const PFCOUNT: Command = Command {
     name: "pfcount",
+    syntax: "key...",
     summary: "Returns the approximate cardinality of the union of HyperLogLogs",
     complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the \
                  number of keys, and much bigger constant times, when called with multiple keys.",
@@ -190,6 +192,7 @@ fn count(cx: &mut Cx<'_>, key: Key<'_>) -> Result<Done, CommandError> {
 
 const PFMERGE: Command = Command {
     name: "pfmerge",
+    syntax: "destination:key [source:key#1...]",
     summary: "Merges HyperLogLogs into the first of them",
     complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
     flags: Flags::WRITE.and(Flags::DENYOOM),

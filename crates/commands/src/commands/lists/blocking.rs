@@ -15,6 +15,7 @@ const POPPED: KeyFlags = KeyFlags::RW.and(KeyFlags::ACCESS).and(KeyFlags::DELETE
 
 pub(super) const BLPOP: Command = Command {
     name: "blpop",
+    syntax: "key... timeout:double",
     summary: "Removes the first element of the first of several lists that has any, or waits for one",
     group: Group::List,
     since: "2.0.0",
@@ -36,6 +37,7 @@ pub(super) const BLPOP: Command = Command {
 
 pub(super) const BRPOP: Command = Command {
     name: "brpop",
+    syntax: "key... timeout:double",
     summary: "Removes the last element of the first of several lists that has any, or waits for one",
     run: Run::waiting_for(
         Kind::List,
@@ -50,6 +52,7 @@ pub(super) const BRPOP: Command = Command {
 
 pub(super) const BLMPOP: Command = Command {
     name: "blmpop",
+    syntax: "timeout:double numkeys:int key... (LEFT|RIGHT) [COUNT count:int]",
     summary: "Removes elements at an end of the first of several lists that has any, or waits for one",
     group: Group::List,
     since: "7.0.0",
@@ -72,6 +75,7 @@ pub(super) const BLMPOP: Command = Command {
 
 pub(super) const BLMOVE: Command = Command {
     name: "blmove",
+    syntax: "source:key destination:key#1 (LEFT|RIGHT) (LEFT|RIGHT) timeout:double",
     summary: "Moves an element from an end of a list to an end of another one and returns it, or waits for one",
     since: "6.2.0",
     arity: 6,
@@ -90,6 +94,7 @@ pub(super) const BLMOVE: Command = Command {
 
 pub(super) const BRPOPLPUSH: Command = Command {
     name: "brpoplpush",
+    syntax: "source:key destination:key#1 timeout:double",
     summary: "Moves the last element of a list to the head of another one and returns it, or waits for one",
     since: "2.2.0",
     arity: 4,

@@ -20,6 +20,7 @@ const PUSH: Command = Command {
 
 pub(super) const LPUSH: Command = Command {
     name: "lpush",
+    syntax: "key element...",
     summary: "Prepends elements to a list; creates the list if it does not exist",
     run: Run::Data(|cx, args| push(cx, args, End::Front)),
     ..PUSH
@@ -27,6 +28,7 @@ pub(super) const LPUSH: Command = Command {
 
 pub(super) const RPUSH: Command = Command {
     name: "rpush",
+    syntax: "key element...",
     summary: "Appends elements to a list; creates the list if it does not exist",
     run: Run::Data(|cx, args| push(cx, args, End::Back)),
     ..PUSH
@@ -34,6 +36,7 @@ pub(super) const RPUSH: Command = Command {
 
 pub(super) const LPUSHX: Command = Command {
     name: "lpushx",
+    syntax: "key element...",
     summary: "Adds elements at the head of a list that exists",
     since: "2.2.0",
     run: Run::Data(|cx, args| push_existing(cx, args, End::Front)),
@@ -42,6 +45,7 @@ pub(super) const LPUSHX: Command = Command {
 
 pub(super) const RPUSHX: Command = Command {
     name: "rpushx",
+    syntax: "key element...",
     summary: "Adds elements at the tail of a list that exists",
     since: "2.2.0",
     run: Run::Data(|cx, args| push_existing(cx, args, End::Back)),
@@ -75,6 +79,7 @@ const POP: Command = Command {
 
 pub(super) const LPOP: Command = Command {
     name: "lpop",
+    syntax: "key [count:int]",
     summary: "Removes the first elements of a list and returns them",
     run: Run::Data(|cx, args| pop(cx, args, End::Front, "lpop")),
     ..POP
@@ -82,6 +87,7 @@ pub(super) const LPOP: Command = Command {
 
 pub(super) const RPOP: Command = Command {
     name: "rpop",
+    syntax: "key [count:int]",
     summary: "Removes the last elements of a list and returns them, the last one first",
     run: Run::Data(|cx, args| pop(cx, args, End::Back, "rpop")),
     ..POP
@@ -115,6 +121,7 @@ fn pop(cx: &mut Cx<'_>, args: Args<'_>, end: End, name: &'static str) -> Result<
 
 pub(super) const LMPOP: Command = Command {
     name: "lmpop",
+    syntax: "numkeys:int key... (LEFT|RIGHT) [COUNT count:int]",
     summary: "Removes elements at an end of the first of several lists that has any, and returns them",
     group: Group::List,
     since: "7.0.0",
@@ -181,6 +188,7 @@ pub(super) const MOVE: Command = Command {
 
 pub(super) const LMOVE: Command = Command {
     name: "lmove",
+    syntax: "source:key destination:key#1 (LEFT|RIGHT) (LEFT|RIGHT)",
     summary: "Removes an element at an end of a list, adds it at an end of another one, and returns it",
     since: "6.2.0",
     arity: 5,
@@ -193,6 +201,7 @@ pub(super) const LMOVE: Command = Command {
 
 pub(super) const RPOPLPUSH: Command = Command {
     name: "rpoplpush",
+    syntax: "source:key destination:key#1",
     summary: "Removes the last element of a list, adds it at the head of another one, and returns it",
     since: "1.2.0",
     arity: 3,

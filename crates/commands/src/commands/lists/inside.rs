@@ -20,6 +20,7 @@ const READ: Command = Command {
 
 pub(super) const LLEN: Command = Command {
     name: "llen",
+    syntax: "key",
     summary: "Returns the length of a list",
     arity: 2,
     flags: Flags::READONLY.and(Flags::FAST),
@@ -34,6 +35,7 @@ pub(super) const LLEN: Command = Command {
 
 pub(super) const LINDEX: Command = Command {
     name: "lindex",
+    syntax: "key index:int",
     summary: "Returns the element of a list at an index",
     complexity: "O(N) where N is the number of elements to traverse to get to the element at index. This makes asking for the first or the last element of the list O(1).",
     arity: 3,
@@ -62,6 +64,7 @@ fn index(index: i64, len: usize) -> Option<usize> {
 
 pub(super) const LRANGE: Command = Command {
     name: "lrange",
+    syntax: "key start:int stop:int",
     summary: "Returns the elements of a list between two indices",
     complexity: "O(S+N) where S is the distance of start offset from HEAD for small lists, from nearest end (HEAD or TAIL) for large lists; and N is the number of elements in the specified range.",
     arity: 4,
@@ -82,6 +85,7 @@ pub(super) const LRANGE: Command = Command {
 
 pub(super) const LPOS: Command = Command {
     name: "lpos",
+    syntax: "key element [RANK rank:int] [COUNT count:int] [MAXLEN length:int]",
     summary: "Returns the indices at which a list holds an element",
     since: "6.0.6",
     complexity: "O(N) where N is the number of elements in the list, for the average case. When searching for elements near the head or the tail of the list, or when the MAXLEN option is provided, the command may run in constant time.",
@@ -166,6 +170,7 @@ const CHANGE: Command = Command { group: Group::List, flags: Flags::WRITE, ..Com
 
 pub(super) const LSET: Command = Command {
     name: "lset",
+    syntax: "key index:int element",
     summary: "Replaces the element of a list at an index",
     complexity: "O(N) where N is the length of the list. Setting either the first or the last element of the list is O(1).",
     arity: 4,
@@ -185,6 +190,7 @@ pub(super) const LSET: Command = Command {
 
 pub(super) const LINSERT: Command = Command {
     name: "linsert",
+    syntax: "key (BEFORE|AFTER) pivot element",
     summary: "Inserts an element before or after the first occurrence of another element in a list",
     since: "2.2.0",
     complexity: "O(N) where N is the number of elements to traverse before seeing the value pivot. This means that inserting somewhere on the left end on the list (head) can be considered O(1) and inserting somewhere on the right end (tail) is O(N).",
@@ -216,6 +222,7 @@ pub(super) const LINSERT: Command = Command {
 
 pub(super) const LREM: Command = Command {
     name: "lrem",
+    syntax: "key count:int element",
     summary: "Removes elements equal to a value from a list; removes the list if it becomes empty",
     complexity: "O(N+M) where N is the length of the list and M is the number of elements removed.",
     arity: 4,
@@ -240,6 +247,7 @@ pub(super) const LREM: Command = Command {
 
 pub(super) const LTRIM: Command = Command {
     name: "ltrim",
+    syntax: "key start:int stop:int",
     summary: "Removes the elements of a list that are not between two indices; removes the list if none is left",
     complexity: "O(N) where N is the number of elements to be removed by the operation.",
     arity: 4,

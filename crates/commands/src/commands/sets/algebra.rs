@@ -36,6 +36,7 @@ const INTER_COMPLEXITY: &str =
 
 pub(super) const SINTER: Command = Command {
     name: "sinter",
+    syntax: "key...",
     summary: "Returns the members that several sets have in common",
     complexity: INTER_COMPLEXITY,
     run: Run::Data(|cx, _| reply(cx, Op::Inter)),
@@ -44,6 +45,7 @@ pub(super) const SINTER: Command = Command {
 
 pub(super) const SUNION: Command = Command {
     name: "sunion",
+    syntax: "key...",
     summary: "Returns the members that any of several sets has",
     run: Run::Data(|cx, _| reply(cx, Op::Union)),
     ..READ
@@ -51,6 +53,7 @@ pub(super) const SUNION: Command = Command {
 
 pub(super) const SDIFF: Command = Command {
     name: "sdiff",
+    syntax: "key...",
     summary: "Returns the members of a set that none of several others has",
     run: Run::Data(|cx, _| reply(cx, Op::Diff)),
     ..READ
@@ -129,6 +132,7 @@ const STORE: Command = Command {
 
 pub(super) const SINTERSTORE: Command = Command {
     name: "sinterstore",
+    syntax: "destination:key key#1...",
     summary: "Stores the members that several sets have in common",
     complexity: INTER_COMPLEXITY,
     keys: &[
@@ -141,6 +145,7 @@ pub(super) const SINTERSTORE: Command = Command {
 
 pub(super) const SUNIONSTORE: Command = Command {
     name: "sunionstore",
+    syntax: "destination:key key#1...",
     summary: "Stores the members that any of several sets has",
     run: Run::Data(|cx, _| store(cx, Op::Union)),
     ..STORE
@@ -148,6 +153,7 @@ pub(super) const SUNIONSTORE: Command = Command {
 
 pub(super) const SDIFFSTORE: Command = Command {
     name: "sdiffstore",
+    syntax: "destination:key key#1...",
     summary: "Stores the members of a set that none of several others has",
     run: Run::Data(|cx, _| store(cx, Op::Diff)),
     ..STORE
@@ -188,6 +194,7 @@ fn store(cx: &mut Cx<'_>, op: Op) -> Result<Done, CommandError> {
 
 pub(super) const SINTERCARD: Command = Command {
     name: "sintercard",
+    syntax: "numkeys:int key... [LIMIT limit:int]",
     summary: "Returns the number of members that several sets have in common",
     since: "7.0.0",
     complexity: INTER_COMPLEXITY,

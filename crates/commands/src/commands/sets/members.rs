@@ -10,6 +10,7 @@ const WRITE: Command = Command { group: Group::Set, flags: Flags::WRITE.and(Flag
 
 pub(super) const SADD: Command = Command {
     name: "sadd",
+    syntax: "key member...",
     summary: "Adds members to a set; creates the set if it does not exist",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
     arity: -3,
@@ -27,6 +28,7 @@ pub(super) const SADD: Command = Command {
 
 pub(super) const SREM: Command = Command {
     name: "srem",
+    syntax: "key member...",
     summary: "Removes members of a set; removes the set if none is left",
     complexity: "O(N) where N is the number of members to be removed.",
     arity: -3,
@@ -49,6 +51,7 @@ fn changed_if(changed: bool) -> Done {
 
 pub(super) const SMOVE: Command = Command {
     name: "smove",
+    syntax: "source:key destination:key#1 member",
     summary: "Moves a member from one set to another",
     arity: 4,
     keys: &[
@@ -91,6 +94,7 @@ const FAST: Flags = Flags::READONLY.and(Flags::FAST);
 
 pub(super) const SISMEMBER: Command = Command {
     name: "sismember",
+    syntax: "key member",
     summary: "Checks whether a set has a member",
     arity: 3,
     flags: FAST,
@@ -105,6 +109,7 @@ pub(super) const SISMEMBER: Command = Command {
 
 pub(super) const SMISMEMBER: Command = Command {
     name: "smismember",
+    syntax: "key member...",
     summary: "Checks for each of several values whether it is a member of a set",
     since: "6.2.0",
     complexity: "O(N) where N is the number of elements being checked for membership",
@@ -124,6 +129,7 @@ pub(super) const SMISMEMBER: Command = Command {
 
 pub(super) const SMEMBERS: Command = Command {
     name: "smembers",
+    syntax: "key",
     summary: "Returns all members of a set",
     complexity: "O(N) where N is the set cardinality.",
     arity: 2,
@@ -140,6 +146,7 @@ pub(super) const SMEMBERS: Command = Command {
 
 pub(super) const SCARD: Command = Command {
     name: "scard",
+    syntax: "key",
     summary: "Returns the number of members of a set",
     arity: 2,
     flags: FAST,
@@ -154,6 +161,7 @@ pub(super) const SCARD: Command = Command {
 
 pub(super) const SSCAN: Command = Command {
     name: "sscan",
+    syntax: "key cursor:int [MATCH pattern] [COUNT count:int]",
     summary: "Iterates over the members of a set",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection..",

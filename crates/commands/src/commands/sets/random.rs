@@ -15,6 +15,7 @@ use crate::{
 
 pub(super) const SPOP: Command = Command {
     name: "spop",
+    syntax: "key [count:int]",
     summary: "Removes members of a set chosen at random, and returns them",
     group: Group::Set,
     complexity: "Without the count argument O(1), otherwise O(N) where N is the value of the passed count.",
@@ -73,6 +74,7 @@ pub(super) const SPOP: Command = Command {
 
 pub(super) const SRANDMEMBER: Command = Command {
     name: "srandmember",
+    syntax: "key [count:int]",
     summary: "Returns members of a set chosen at random",
     group: Group::Set,
     complexity: "Without the count argument O(1), otherwise O(N) where N is the absolute value of the passed count.",

@@ -21,6 +21,8 @@ use crate::{
 
 pub(super) const XADD: Command = Command {
     name: "xadd",
+    syntax: "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer|IDMP (producer message-id)] \
+             [(MAXLEN|MINID) ['='|'~'] threshold [LIMIT count:int]] ('*'|id) (field value)...",
     summary: "Adds an entry to a stream; creates it if there is none",
     complexity: "O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted",
     arity: -5,

@@ -18,6 +18,8 @@ use crate::{
 
 pub(super) const XCLAIM: Command = Command {
     name: "xclaim",
+    syntax: "key group consumer min-idle:int id... [IDLE milliseconds:int] [TIME unix-milliseconds:time] \
+             [RETRYCOUNT count:int] [FORCE] [JUSTID] [LASTID last-id]",
     summary: "Transfers pending entries, by id, to a consumer",
     complexity: "O(log(N)) for each id, where N is the number of entries",
     arity: -6,
@@ -29,6 +31,7 @@ pub(super) const XCLAIM: Command = Command {
 
 pub(super) const XAUTOCLAIM: Command = Command {
     name: "xautoclaim",
+    syntax: "key group consumer min-idle:int start [COUNT count:int] [JUSTID]",
     summary: "Transfers pending entries that have been idle for some time to a consumer",
     since: "6.2.0",
     complexity: "O(M*log(N)) with N the number of entries and M the number of pending ones that are looked at",

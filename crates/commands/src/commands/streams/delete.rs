@@ -13,6 +13,7 @@ use crate::{
 
 pub(super) const XDEL: Command = Command {
     name: "xdel",
+    syntax: "key id...",
     summary: "Deletes entries of a stream",
     complexity: "O(log(N)) for each entry, where N is the number of entries",
     arity: -3,
@@ -39,6 +40,7 @@ pub(super) const XDEL: Command = Command {
 
 pub(super) const XSETID: Command = Command {
     name: "xsetid",
+    syntax: "key last-id [ENTRIESADDED count:int] [MAXDELETEDID id]",
     summary: "Sets the last id and the counters of a stream; used by replication",
     arity: -3,
     flags: WRITE.flags.and(Flags::DENYOOM).and(Flags::FAST),

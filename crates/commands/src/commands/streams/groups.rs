@@ -25,6 +25,7 @@ pub(super) const XGROUP: Command = Command {
 
 const CREATE: Command = Command {
     name: "create",
+    syntax: "key group (id|'$') [MKSTREAM] [ENTRIESREAD count:int]",
     summary: "Creates a consumer group",
     arity: -5,
     flags: WRITE.flags.and(Flags::DENYOOM),
@@ -35,6 +36,7 @@ const CREATE: Command = Command {
 
 const SETID: Command = Command {
     name: "setid",
+    syntax: "key group (id|'$') [ENTRIESREAD count:int]",
     summary: "Sets the last delivered id of a consumer group",
     arity: -5,
     keys: &[KeySpec::at(2, KeyFlags::RW.and(KeyFlags::UPDATE))],
@@ -57,6 +59,7 @@ const SETID: Command = Command {
 
 const DESTROY: Command = Command {
     name: "destroy",
+    syntax: "key group",
     summary: "Removes a consumer group",
     complexity: "O(N) where N is the number of entries in the group's pending entries list (PEL).",
     arity: 4,
@@ -76,6 +79,7 @@ const DESTROY: Command = Command {
 
 const CREATECONSUMER: Command = Command {
     name: "createconsumer",
+    syntax: "key group consumer",
     summary: "Creates a consumer in a group",
     since: "6.2.0",
     arity: 5,
@@ -99,6 +103,7 @@ const CREATECONSUMER: Command = Command {
 
 const DELCONSUMER: Command = Command {
     name: "delconsumer",
+    syntax: "key group consumer",
     summary: "Removes a consumer from a group, with its pending entries",
     complexity: "O(N*log(M)) where N is the number of its pending entries and M that of the group",
     arity: 5,
@@ -116,29 +121,32 @@ const DELCONSUMER: Command = Command {
     ..WRITE
 };
 
-const HELP: Command = help::help(Family::Stream, "5.0.0", |cx, _| {
-    help::write(
-        cx,
-        "XGROUP",
-        &[
-            "CREATE <key> <groupname> <id|$> [option]",
-            "    Create a new consumer group. Options are:",
-            "    * MKSTREAM",
-            "      Create the empty stream if it does not exist.",
-            "    * ENTRIESREAD entries_read",
-            "      Set the group's entries_read counter (internal use).",
-            "CREATECONSUMER <key> <groupname> <consumer>",
-            "    Create a new consumer in the specified group.",
-            "DELCONSUMER <key> <groupname> <consumer>",
-            "    Remove the specified consumer.",
-            "DESTROY <key> <groupname>",
-            "    Remove the specified group.",
-            "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-            "    Set the current group ID and entries_read counter.",
-        ],
-    );
-    Ok(())
-});
+const HELP: Command = Command {
+    run: Run::Session(|cx, _| {
+        help::write(
+            cx,
+            "XGROUP",
+            &[
+                "CREATE <key> <groupname> <id|$> [option]",
+                "    Create a new consumer group. Options are:",
+                "    * MKSTREAM",
+                "      Create the empty stream if it does not exist.",
+                "    * ENTRIESREAD entries_read",
+                "      Set the group's entries_read counter (internal use).",
+                "CREATECONSUMER <key> <groupname> <consumer>",
+                "    Create a new consumer in the specified group.",
+                "DELCONSUMER <key> <groupname> <consumer>",
+                "    Remove the specified consumer.",
+                "DESTROY <key> <groupname>",
+                "    Remove the specified group.",
+                "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
+                "    Set the current group ID and entries_read counter.",
+            ],
+        );
+        Ok(())
+    }),
+    ..help::help(Family::Stream, "5.0.0")
+};
 
 /// The options behind the id.
 struct Options {

@@ -18,6 +18,7 @@ use crate::{
 
 pub(super) const XCFGSET: Command = Command {
     name: "xcfgset",
+    syntax: "key [IDMP-DURATION seconds:int] [IDMP-MAXSIZE count:int]",
     summary: "Sets for how long, and how many, messages of each producer a stream remembers for XADD IDMP",
     since: "8.6.0",
     arity: -2,
@@ -29,6 +30,7 @@ pub(super) const XCFGSET: Command = Command {
 
 pub(super) const XIDMPRECORD: Command = Command {
     name: "xidmprecord",
+    syntax: "key producer message-id id",
     summary: "Records an existing entry as a message of a producer; append-only files use it",
     since: "8.6.2",
     complexity: "O(log(N)) where N is the number of entries",

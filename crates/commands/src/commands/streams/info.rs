@@ -23,6 +23,7 @@ pub(super) const XINFO: Command = Command {
 
 const STREAM: Command = Command {
     name: "stream",
+    syntax: "key [FULL [COUNT count:int]]",
     summary: "Returns information about a stream",
     complexity: "O(1); with FULL O(N) where N is the number of what is listed",
     arity: -3,
@@ -40,6 +41,7 @@ const STREAM: Command = Command {
 
 const GROUPS: Command = Command {
     name: "groups",
+    syntax: "key",
     summary: "Lists the groups of a stream",
     complexity: "O(N) where N is the number of groups",
     arity: 3,
@@ -61,6 +63,7 @@ const GROUPS: Command = Command {
 
 const CONSUMERS: Command = Command {
     name: "consumers",
+    syntax: "key group",
     summary: "Lists the consumers of a group",
     complexity: "O(N) where N is the number of consumers",
     arity: 4,
@@ -82,21 +85,24 @@ const CONSUMERS: Command = Command {
     ..STREAM
 };
 
-const HELP: Command = help::help(Family::Stream, "5.0.0", |cx, _| {
-    help::write(
-        cx,
-        "XINFO",
-        &[
-            "CONSUMERS <key> <groupname>",
-            "    Show consumers of <groupname>.",
-            "GROUPS <key>",
-            "    Show the stream consumer groups.",
-            "STREAM <key> [FULL [COUNT <count>]",
-            "    Show information about the stream.",
-        ],
-    );
-    Ok(())
-});
+const HELP: Command = Command {
+    run: Run::Session(|cx, _| {
+        help::write(
+            cx,
+            "XINFO",
+            &[
+                "CONSUMERS <key> <groupname>",
+                "    Show consumers of <groupname>.",
+                "GROUPS <key>",
+                "    Show the stream consumer groups.",
+                "STREAM <key> [FULL [COUNT <count>]",
+                "    Show information about the stream.",
+            ],
+        );
+        Ok(())
+    }),
+    ..help::help(Family::Stream, "5.0.0")
+};
 
 /// How many entries, and pending entries of each group and consumer, `FULL` lists by default.
 const FULL_COUNT: usize = 10;

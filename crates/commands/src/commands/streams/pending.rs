@@ -13,6 +13,7 @@ use crate::{
 
 pub(super) const XACK: Command = Command {
     name: "xack",
+    syntax: "key group id...",
     summary: "Acknowledges pending entries of a consumer group",
     complexity: "O(log(N)) for each id, where N is the number of pending entries",
     arity: -4,
@@ -40,6 +41,7 @@ pub(super) const XACK: Command = Command {
 
 pub(super) const XPENDING: Command = Command {
     name: "xpending",
+    syntax: "key group [[IDLE min-idle:int] start end count:int [consumer]]",
     summary: "Returns the pending entries of a consumer group",
     complexity: "O(log(N)+M) with N the number of pending entries and M the number of those looked at, or of consumers",
     arity: -3,

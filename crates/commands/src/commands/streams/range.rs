@@ -7,6 +7,7 @@ use crate::commands::{Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec,
 
 pub(super) const XLEN: Command = Command {
     name: "xlen",
+    syntax: "key",
     summary: "Returns the number of entries in a stream",
     arity: 2,
     flags: READ.flags.and(Flags::FAST),
@@ -21,6 +22,7 @@ pub(super) const XLEN: Command = Command {
 
 pub(super) const XRANGE: Command = Command {
     name: "xrange",
+    syntax: "key start end [COUNT count:int]",
     summary: "Returns the entries of a stream whose ids are in a range",
     complexity: "O(log(N)+M) with N the number of entries and M the number of those that are returned",
     arity: -4,
@@ -31,6 +33,7 @@ pub(super) const XRANGE: Command = Command {
 
 pub(super) const XREVRANGE: Command = Command {
     name: "xrevrange",
+    syntax: "key end start [COUNT count:int]",
     summary: "Returns the entries of a stream whose ids are in a range, the last one first",
     run: Run::Data(|cx, args| range(cx, args, true)),
     ..XRANGE

@@ -22,6 +22,7 @@ use crate::{
 
 pub(super) const XREAD: Command = Command {
     name: "xread",
+    syntax: "[COUNT count:int] [BLOCK milliseconds:int] STREAMS (key... id...)",
     summary: "Returns the entries of streams after the given ids",
     complexity: "O(log(N)+M) for each stream, with N the number of its entries and M the number of those returned",
     arity: -4,
@@ -46,6 +47,8 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
 
 pub(super) const XREADGROUP: Command = Command {
     name: "xreadgroup",
+    syntax: "GROUP (group consumer) [COUNT count:int] [BLOCK milliseconds:int] [CLAIM min-idle:int] \
+             [NOACK] STREAMS (key... id...)",
     summary: "Returns new entries of streams for a consumer group, or the pending entries of a consumer",
     arity: -7,
     flags: WRITE.flags.and(Flags::BLOCKING),

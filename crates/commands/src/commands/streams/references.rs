@@ -13,6 +13,7 @@ use crate::{
 
 pub(super) const XDELEX: Command = Command {
     name: "xdelex",
+    syntax: "key [KEEPREF|DELREF|ACKED] IDS (numids:int id...)",
     summary: "Deletes entries of a stream, with control over their references in consumer groups",
     since: "8.2.0",
     complexity: "O(G*log(N)) for each id, where G is the number of groups and N the number of entries",
@@ -25,6 +26,7 @@ pub(super) const XDELEX: Command = Command {
 
 pub(super) const XACKDEL: Command = Command {
     name: "xackdel",
+    syntax: "key group [KEEPREF|DELREF|ACKED] IDS (numids:int id...)",
     summary: "Acknowledges pending entries of a consumer group and deletes them from the stream",
     arity: -6,
     keys: &[KeySpec::at(1, KeyFlags::RW.and(KeyFlags::UPDATE).and(KeyFlags::DELETE))],

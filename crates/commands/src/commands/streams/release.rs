@@ -10,6 +10,7 @@ use crate::{
 
 pub(super) const XNACK: Command = Command {
     name: "xnack",
+    syntax: "key group (SILENT|FAIL|FATAL) IDS (numids:int id...) [RETRYCOUNT count:int] [FORCE]",
     summary: "Releases pending entries without acknowledging them, so that they can be claimed at once",
     since: "8.8.0",
     complexity: "O(log(N)) for each id, where N is the number of pending entries",

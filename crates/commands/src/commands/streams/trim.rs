@@ -18,6 +18,7 @@ use crate::{
 
 pub(super) const XTRIM: Command = Command {
     name: "xtrim",
+    syntax: "key ((MAXLEN|MINID) ['='|'~'] threshold [LIMIT count:int] [KEEPREF|DELREF|ACKED])",
     summary: "Trims a stream to a maximum length or a minimum id",
     complexity: "O(N), with N being the number of evicted entries",
     arity: -4,

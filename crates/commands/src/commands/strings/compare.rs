@@ -50,6 +50,7 @@ impl Comparison {
 
 pub(super) const DIGEST: Command = Command {
     name: "digest",
+    syntax: "key",
     summary: "Returns the XXH3 hash of the string of a key",
     group: Group::String,
     since: "8.4.0",
@@ -69,6 +70,7 @@ pub(super) const DIGEST: Command = Command {
 
 pub(super) const DELEX: Command = Command {
     name: "delex",
+    syntax: "key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]",
     summary: "Removes a key, optionally only if its string or digest equals or differs from a given one",
     group: Group::String,
     since: "8.4.0",

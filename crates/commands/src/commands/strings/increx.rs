@@ -12,6 +12,9 @@ use crate::commands::{
 
 pub(super) const INCREX: Command = Command {
     name: "increx",
+    syntax: "key [BYFLOAT increment:double|BYINT increment:int] [SATURATE] [LBOUND minimum] [UBOUND \
+             maximum] [EX seconds:int|PX milliseconds:int|EXAT unix-seconds:time|PXAT \
+             unix-milliseconds:time|PERSIST] [ENX]",
     summary: "Adds to the number of a key within bounds, and sets or clears when the key expires",
     since: "8.8.0",
     arity: -2,

@@ -15,6 +15,7 @@ use crate::{
 
 pub(super) const LCS: Command = Command {
     name: "lcs",
+    syntax: "key1:key key2:key [LEN] [IDX] [MINMATCHLEN length:int] [WITHMATCHLEN]",
     summary: "Finds the longest common subsequence of two strings",
     group: Group::String,
     since: "7.0.0",

@@ -84,6 +84,7 @@ pub(super) fn write_at(entry: &mut Edit<'_, '_>, at: usize, bytes: &[u8]) {
 
 const GET: Command = Command {
     name: "get",
+    syntax: "key",
     summary: "Returns the string value of a key",
     group: Group::String,
     arity: 2,
@@ -98,6 +99,7 @@ const GET: Command = Command {
 
 const MGET: Command = Command {
     name: "mget",
+    syntax: "key...",
     summary: "Returns the string values of several keys; null for each that holds none",
     group: Group::String,
     complexity: "O(N) where N is the number of keys to retrieve.",
@@ -118,6 +120,7 @@ const MGET: Command = Command {
 
 const STRLEN: Command = Command {
     name: "strlen",
+    syntax: "key",
     summary: "Returns the length of the string of a key, 0 if there is none",
     group: Group::String,
     since: "2.2.0",
@@ -134,6 +137,7 @@ const STRLEN: Command = Command {
 
 const GETDEL: Command = Command {
     name: "getdel",
+    syntax: "key",
     summary: "Returns the string of a key and removes the key",
     group: Group::String,
     since: "6.2.0",
@@ -150,6 +154,7 @@ const GETDEL: Command = Command {
 
 const DELIFEQ: Command = Command {
     name: "delifeq",
+    syntax: "key value",
     summary: "Removes a key if its string is this one",
     group: Group::String,
     since: "9.0.0",
@@ -172,6 +177,8 @@ const DELIFEQ: Command = Command {
 
 const GETEX: Command = Command {
     name: "getex",
+    syntax: "key [EX seconds:int|PX milliseconds:int|EXAT unix-seconds:time|PXAT unix-milliseconds:time|\
+             PERSIST]",
     summary: "Returns the string of a key and sets or clears when the key expires",
     group: Group::String,
     since: "6.2.0",

@@ -10,6 +10,7 @@ use crate::{
 
 pub(super) const INCR: Command = Command {
     name: "incr",
+    syntax: "key",
     summary: "Adds one to the integer of a key",
     group: Group::String,
     arity: 2,
@@ -21,6 +22,7 @@ pub(super) const INCR: Command = Command {
 
 pub(super) const DECR: Command = Command {
     name: "decr",
+    syntax: "key",
     summary: "Subtracts one from the integer of a key",
     run: Run::Data(|cx, _| add(cx, -1)),
     ..INCR
@@ -28,6 +30,7 @@ pub(super) const DECR: Command = Command {
 
 pub(super) const INCRBY: Command = Command {
     name: "incrby",
+    syntax: "key increment:int",
     summary: "Adds to the integer of a key",
     arity: 3,
     run: Run::Data(|cx, args| add(cx, integer(args.at(2))?)),
@@ -36,6 +39,7 @@ pub(super) const INCRBY: Command = Command {
 
 pub(super) const DECRBY: Command = Command {
     name: "decrby",
+    syntax: "key decrement:int",
     summary: "Subtracts from the integer of a key",
     run: Run::Data(|cx, args| {
         let amount = integer(args.at(2))?.checked_neg();
@@ -66,6 +70,7 @@ fn replace(entry: &mut Edit<'_, '_>, digits: &[u8]) {
 
 pub(super) const INCRBYFLOAT: Command = Command {
     name: "incrbyfloat",
+    syntax: "key increment:double",
     summary: "Adds to the floating-point number of a key",
     since: "2.6.0",
     arity: 3,

@@ -13,6 +13,7 @@ use crate::{
 
 pub(super) const APPEND: Command = Command {
     name: "append",
+    syntax: "key value",
     summary: "Appends to the string of a key; creates it if there is none",
     group: Group::String,
     since: "2.0.0",
@@ -35,6 +36,7 @@ pub(super) const APPEND: Command = Command {
 
 pub(super) const SETRANGE: Command = Command {
     name: "setrange",
+    syntax: "key offset:int value",
     summary: "Overwrites part of the string of a key, from a position on",
     group: Group::String,
     since: "2.2.0",
@@ -71,6 +73,7 @@ fn check_len(most: usize, len: usize, more: usize) -> Result<(), CommandError> {
 
 pub(super) const GETRANGE: Command = Command {
     name: "getrange",
+    syntax: "key start:int end:int",
     summary: "Returns part of the string of a key",
     group: Group::String,
     since: "2.4.0",
@@ -86,6 +89,7 @@ pub(super) const GETRANGE: Command = Command {
 
 pub(super) const SUBSTR: Command = Command {
     name: "substr",
+    syntax: "key start:int end:int",
     summary: "Returns part of the string of a key: the old name of GETRANGE",
     since: "1.0.0",
     ..GETRANGE

@@ -9,6 +9,7 @@ use crate::commands::{
 
 pub(super) const MSET: Command = Command {
     name: "mset",
+    syntax: "(key value)...",
     summary: "Sets the string values of several keys",
     group: Group::String,
     since: "1.0.1",
@@ -28,6 +29,7 @@ pub(super) const MSET: Command = Command {
 
 pub(super) const MSETNX: Command = Command {
     name: "msetnx",
+    syntax: "(key value)...",
     summary: "Sets the string values of several keys if none of them is there yet",
     keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW.and(KeyFlags::INSERT))],
     spread: Spread::Together,
@@ -64,6 +66,8 @@ fn set_all(cx: &mut Cx<'_>, args: Args<'_>) {
 /// Refused if the keys live on several nodes, like [`MSETNX`]: it could not set either all keys or none there.
 pub(super) const MSETEX: Command = Command {
     name: "msetex",
+    syntax: "numkeys:int (key value)... [NX|XX] [EX seconds:int|PX milliseconds:int|EXAT unix-seconds:time|\
+             PXAT unix-milliseconds:time|KEEPTTL]",
     summary: "Sets the string values of several keys, with one condition and one TTL for all",
     group: Group::String,
     since: "9.1.0",

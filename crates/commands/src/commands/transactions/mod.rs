@@ -39,6 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
         ..BASE.step("discard", "2.0.0", Step::Discard, QUICK, "Discards the queued commands")
     },
     Command {
+        syntax: "key...",
         arity: -2,
         complexity: "O(1) for every key.",
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],

@@ -10,6 +10,7 @@ use crate::commands::{Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec,
 
 pub(super) const ZADD: Command = Command {
     name: "zadd",
+    syntax: "key [NX|XX] [GT|LT] [CH] [INCR] (score:double member)...",
     summary: "Adds members to a sorted set, or changes their scores",
     since: "1.2.0",
     complexity: "O(log(N)) for each member added, where N is the number of members",
@@ -22,6 +23,7 @@ pub(super) const ZADD: Command = Command {
 
 pub(super) const ZINCRBY: Command = Command {
     name: "zincrby",
+    syntax: "key increment:double member",
     summary: "Adds to the score of a member of a sorted set",
     since: "1.2.0",
     complexity: "O(log(N)) where N is the number of members",

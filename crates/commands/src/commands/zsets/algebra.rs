@@ -17,6 +17,7 @@ const DIFF_COMPLEXITY: &str = "O(N*K)+O(M*log(M)) with N being the size of the f
 
 pub(super) const ZUNION: Command = Command {
     name: "zunion",
+    syntax: "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM|MIN|MAX|COUNT)] [WITHSCORES]",
     summary: "Returns the members that are in any of several sorted sets",
     since: "6.2.0",
     complexity: UNION_COMPLEXITY,
@@ -28,6 +29,7 @@ pub(super) const ZUNION: Command = Command {
 
 pub(super) const ZINTER: Command = Command {
     name: "zinter",
+    syntax: "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM|MIN|MAX|COUNT)] [WITHSCORES]",
     summary: "Returns the members that are in all of several sorted sets",
     complexity: INTER_COMPLEXITY,
     run: Run::Data(|cx, args| read(cx, args, Operation::Inter, "zinter")),
@@ -36,6 +38,7 @@ pub(super) const ZINTER: Command = Command {
 
 pub(super) const ZDIFF: Command = Command {
     name: "zdiff",
+    syntax: "numkeys:int key... [WITHSCORES]",
     summary: "Returns the members of the first of several sorted sets that are in none of the others",
     complexity: DIFF_COMPLEXITY,
     run: Run::Data(|cx, args| read(cx, args, Operation::Diff, "zdiff")),
@@ -44,6 +47,7 @@ pub(super) const ZDIFF: Command = Command {
 
 pub(super) const ZINTERCARD: Command = Command {
     name: "zintercard",
+    syntax: "numkeys:int key... [LIMIT limit:int]",
     summary: "Counts the members that are in all of several sorted sets",
     since: "7.0.0",
     complexity: "O(N*K) with N being the size of the smallest source and K the number of sources",
@@ -63,6 +67,8 @@ pub(super) const ZINTERCARD: Command = Command {
 
 pub(super) const ZUNIONSTORE: Command = Command {
     name: "zunionstore",
+    syntax: "destination:key numkeys:int key#1... [WEIGHTS weight:double...] [AGGREGATE (SUM|MIN|MAX|\
+             COUNT)]",
     summary: "Stores the members that are in any of several sorted sets at another key",
     since: "2.0.0",
     complexity: UNION_COMPLEXITY,
@@ -75,6 +81,8 @@ pub(super) const ZUNIONSTORE: Command = Command {
 
 pub(super) const ZINTERSTORE: Command = Command {
     name: "zinterstore",
+    syntax: "destination:key numkeys:int key#1... [WEIGHTS weight:double...] [AGGREGATE (SUM|MIN|MAX|\
+             COUNT)]",
     summary: "Stores the members that are in all of several sorted sets at another key",
     complexity: INTER_COMPLEXITY,
     run: Run::Data(|cx, args| store(cx, args, Operation::Inter, "zinterstore")),
@@ -83,6 +91,7 @@ pub(super) const ZINTERSTORE: Command = Command {
 
 pub(super) const ZDIFFSTORE: Command = Command {
     name: "zdiffstore",
+    syntax: "destination:key numkeys:int key#1...",
     summary: "Stores the members of the first of several sorted sets that are in none of the others at another key",
     since: "6.2.0",
     complexity: DIFF_COMPLEXITY,

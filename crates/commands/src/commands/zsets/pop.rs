@@ -12,6 +12,7 @@ const POPPED: KeyFlags = KeyFlags::RW.and(KeyFlags::ACCESS).and(KeyFlags::DELETE
 
 pub(super) const ZPOPMIN: Command = Command {
     name: "zpopmin",
+    syntax: "key [count:int]",
     summary: "Removes the members with the lowest scores and returns them",
     since: "5.0.0",
     complexity: "O(log(N)*M) with N being the number of members and M the number of those popped",
@@ -24,6 +25,7 @@ pub(super) const ZPOPMIN: Command = Command {
 
 pub(super) const ZPOPMAX: Command = Command {
     name: "zpopmax",
+    syntax: "key [count:int]",
     summary: "Removes the members with the highest scores and returns them",
     run: Run::Data(|cx, args| pop_one_key(cx, args, End::Max)),
     ..ZPOPMIN
@@ -31,6 +33,7 @@ pub(super) const ZPOPMAX: Command = Command {
 
 pub(super) const ZMPOP: Command = Command {
     name: "zmpop",
+    syntax: "numkeys:int key... (MIN|MAX) [COUNT count:int]",
     summary: "Removes members at either end of the first sorted set that has any and returns them",
     since: "7.0.0",
     complexity: "O(K) + O(M*log(N)) where K is the number of keys, N that of members and M that of those popped",
@@ -46,6 +49,7 @@ pub(super) const ZMPOP: Command = Command {
 
 pub(super) const BZPOPMIN: Command = Command {
     name: "bzpopmin",
+    syntax: "key... timeout:double",
     summary: "Removes the member with the lowest score of the first sorted set that has any, or waits for one",
     since: "5.0.0",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
@@ -59,6 +63,7 @@ pub(super) const BZPOPMIN: Command = Command {
 
 pub(super) const BZPOPMAX: Command = Command {
     name: "bzpopmax",
+    syntax: "key... timeout:double",
     summary: "Removes the member with the highest score of the first sorted set that has any, or waits for one",
     run: Run::waiting_for(Kind::ZSet, |cx, args| pop_or_wait(cx, args, End::Max), parse::last_timeout),
     ..BZPOPMIN
@@ -66,6 +71,7 @@ pub(super) const BZPOPMAX: Command = Command {
 
 pub(super) const BZMPOP: Command = Command {
     name: "bzmpop",
+    syntax: "timeout:double numkeys:int key... (MIN|MAX) [COUNT count:int]",
     summary: "Removes members at either end of the first sorted set that has any, or waits for one",
     arity: -5,
     flags: WRITE.flags.and(Flags::BLOCKING),

@@ -11,6 +11,7 @@ use crate::commands::{
 
 pub(super) const ZRANDMEMBER: Command = Command {
     name: "zrandmember",
+    syntax: "key [count:int [WITHSCORES]]",
     summary: "Returns random members of a sorted set",
     since: "6.2.0",
     complexity: "O(N*log(M)) where N is the number of members returned and M that of all",

@@ -17,6 +17,7 @@ const COMPLEXITY: &str = "O(log(N)+M) with N being the number of members and M t
 
 pub(super) const ZRANGE: Command = Command {
     name: "zrange",
+    syntax: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT (offset:int count:int)] [WITHSCORES]",
     summary: "Returns the members of a sorted set in a range",
     since: "1.2.0",
     complexity: COMPLEXITY,
@@ -28,6 +29,7 @@ pub(super) const ZRANGE: Command = Command {
 
 pub(super) const ZREVRANGE: Command = Command {
     name: "zrevrange",
+    syntax: "key start:int stop:int [WITHSCORES]",
     summary: "Returns the members in a range of positions, the highest score first",
     run: Run::Data(|cx, args| range(cx, args, Preset::new(By::Rank, true))),
     ..ZRANGE
@@ -35,6 +37,7 @@ pub(super) const ZREVRANGE: Command = Command {
 
 pub(super) const ZRANGEBYSCORE: Command = Command {
     name: "zrangebyscore",
+    syntax: "key min:double max:double [WITHSCORES] [LIMIT (offset:int count:int)]",
     summary: "Returns the members whose scores are in a range",
     since: "1.0.5",
     run: Run::Data(|cx, args| range(cx, args, Preset::new(By::Score, false))),
@@ -43,6 +46,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
 
 pub(super) const ZREVRANGEBYSCORE: Command = Command {
     name: "zrevrangebyscore",
+    syntax: "key max:double min:double [WITHSCORES] [LIMIT (offset:int count:int)]",
     summary: "Returns the members whose scores are in a range, the highest score first",
     since: "2.2.0",
     run: Run::Data(|cx, args| range(cx, args, Preset::new(By::Score, true))),
@@ -51,6 +55,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
 
 pub(super) const ZRANGEBYLEX: Command = Command {
     name: "zrangebylex",
+    syntax: "key min max [LIMIT (offset:int count:int)]",
     summary: "Returns the members in a range of names, where all scores are equal",
     since: "2.8.9",
     run: Run::Data(|cx, args| range(cx, args, Preset::new(By::Member, false))),
@@ -59,6 +64,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
 
 pub(super) const ZREVRANGEBYLEX: Command = Command {
     name: "zrevrangebylex",
+    syntax: "key max min [LIMIT (offset:int count:int)]",
     summary: "Returns the members in a range of names, the last first, where all scores are equal",
     since: "2.8.9",
     run: Run::Data(|cx, args| range(cx, args, Preset::new(By::Member, true))),
@@ -67,6 +73,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
 
 pub(super) const ZRANGESTORE: Command = Command {
     name: "zrangestore",
+    syntax: "destination:key source:key#1 start stop [BYSCORE|BYLEX] [REV] [LIMIT (offset:int count:int)]",
     summary: "Stores the members of a sorted set in a range at another key",
     since: "6.2.0",
     complexity: "O(log(N)+M) with N being the number of members and M the number of those stored",

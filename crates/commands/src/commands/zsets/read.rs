@@ -10,6 +10,7 @@ use crate::{
 
 pub(super) const ZCARD: Command = Command {
     name: "zcard",
+    syntax: "key",
     summary: "Returns the number of members of a sorted set",
     since: "1.2.0",
     arity: 2,
@@ -25,6 +26,7 @@ pub(super) const ZCARD: Command = Command {
 
 pub(super) const ZSCORE: Command = Command {
     name: "zscore",
+    syntax: "key member",
     summary: "Returns the score of a member of a sorted set",
     since: "1.2.0",
     arity: 3,
@@ -43,6 +45,7 @@ pub(super) const ZSCORE: Command = Command {
 
 pub(super) const ZMSCORE: Command = Command {
     name: "zmscore",
+    syntax: "key member...",
     summary: "Returns the scores of several members of a sorted set",
     since: "6.2.0",
     complexity: "O(N) where N is the number of members asked for",
@@ -65,6 +68,7 @@ pub(super) const ZMSCORE: Command = Command {
 
 pub(super) const ZRANK: Command = Command {
     name: "zrank",
+    syntax: "key member [WITHSCORE]",
     summary: "Returns the position of a member, counted from the lowest score",
     since: "2.0.0",
     complexity: "O(log(N))",
@@ -77,6 +81,7 @@ pub(super) const ZRANK: Command = Command {
 
 pub(super) const ZREVRANK: Command = Command {
     name: "zrevrank",
+    syntax: "key member [WITHSCORE]",
     summary: "Returns the position of a member, counted from the highest score",
     run: Run::Data(|cx, args| rank(cx, args, "zrevrank", true)),
     ..ZRANK
@@ -109,6 +114,7 @@ fn rank(cx: &mut Cx<'_>, args: Args<'_>, name: &'static str, reverse: bool) -> R
 
 pub(super) const ZCOUNT: Command = Command {
     name: "zcount",
+    syntax: "key min:double max:double",
     summary: "Counts the members whose scores are in a range",
     since: "2.0.0",
     complexity: "O(log(N)) with N being the number of members",
@@ -121,6 +127,7 @@ pub(super) const ZCOUNT: Command = Command {
 
 pub(super) const ZLEXCOUNT: Command = Command {
     name: "zlexcount",
+    syntax: "key min max",
     summary: "Counts the members in a range of names, where all scores are equal",
     since: "2.8.9",
     run: Run::Data(|cx, args| count(cx, Bounds::members(args.at(2), args.at(3))?)),

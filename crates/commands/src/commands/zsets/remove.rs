@@ -5,6 +5,7 @@ use crate::commands::{Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec,
 
 pub(super) const ZREM: Command = Command {
     name: "zrem",
+    syntax: "key member...",
     summary: "Removes members from a sorted set",
     since: "1.2.0",
     complexity: "O(M*log(N)) with N being the number of members and M the number of those removed",
@@ -24,6 +25,7 @@ pub(super) const ZREM: Command = Command {
 
 pub(super) const ZREMRANGEBYRANK: Command = Command {
     name: "zremrangebyrank",
+    syntax: "key start:int stop:int",
     summary: "Removes the members of a sorted set in a range of positions",
     since: "2.0.0",
     complexity: "O(M*log(N)) with N being the number of members and M the number of those removed",
@@ -35,6 +37,7 @@ pub(super) const ZREMRANGEBYRANK: Command = Command {
 
 pub(super) const ZREMRANGEBYSCORE: Command = Command {
     name: "zremrangebyscore",
+    syntax: "key min:double max:double",
     summary: "Removes the members of a sorted set whose scores are in a range",
     since: "1.2.0",
     run: Run::Data(|cx, args| remove(cx, Bounds::scores(args.at(2), args.at(3))?)),
@@ -43,6 +46,7 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
 
 pub(super) const ZREMRANGEBYLEX: Command = Command {
     name: "zremrangebylex",
+    syntax: "key min max",
     summary: "Removes the members of a sorted set in a range of names, where all scores are equal",
     since: "2.8.9",
     run: Run::Data(|cx, args| remove(cx, Bounds::members(args.at(2), args.at(3))?)),

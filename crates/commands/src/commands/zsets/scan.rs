@@ -13,6 +13,7 @@ use crate::{
 
 pub(super) const ZSCAN: Command = Command {
     name: "zscan",
+    syntax: "key cursor:int [MATCH pattern] [COUNT count:int] [NOSCORES]",
     summary: "Iterates over the members and scores of a sorted set",
     since: "2.8.0",
     complexity: "O(1) for a step, O(N) for all of them",
