@@ -280,6 +280,35 @@ def test_the_command_line_completes_remembers_and_keeps_its_state(page, node, cl
     expect(line).to_have_value("SUBSCRIBE news")
 
 
+def test_the_command_line_hints_at_arguments_and_completes_tokens(page, node):
+    page.goto(url(node, "cli"))
+    line = page.get_by_role("combobox")
+    for typed, hint in [
+        ("hset", "HSET key field value [field value ...]"),
+        ('hset "a b" "c d', "HSET … field value [field value ...]"),
+        ("zadd board ch 1 ", "ZADD … member [score member ...]"),
+        ("lpos list rank count 2 ", "LPOS … [RANK rank] [MAXLEN length]"),
+        ("function restore ", "FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]"),
+    ]:
+        line.fill(typed)
+        expect(page.locator(".hint")).to_have_text(hint)
+    for typed, offered, completed in [
+        ("set Key 'a b' e", ["EX", "EXAT"], "set Key 'a b' EX "),
+        ("set k v ex 5 n", ["NX"], "set k v ex 5 NX "),
+        ("client reply ", ["ON", "OFF", "SKIP"], "client reply ON "),
+        ("xgroup create s g $", ["$"], "xgroup create s g $ "),
+        ("ringfort und", ["UNDRAIN"], "ringfort UNDRAIN "),
+    ]:
+        line.fill(typed)
+        expect(page.get_by_role("option").locator("b")).to_have_text(offered)
+        page.keyboard.press("Tab")
+        expect(line).to_have_value(completed)
+    for typed in ("set k e", "set k v nx x", "set k v 'a e"):
+        line.fill(typed)
+        expect(page.locator(".hint")).to_contain_text("SET")
+        expect(page.get_by_role("option")).to_have_count(0)
+
+
 def test_the_command_line_changes_only_what_was_meant(page, node, client):
     client.pipeline([("SET", "kept", 1), ("SELECT", 3), ("MSET", "a", 1, "b", 2), ("SELECT", 0)])
     page.goto(url(node, "cli"))

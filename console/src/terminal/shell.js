@@ -11,7 +11,7 @@ const WORD = /\s*(?=\S)([^\s"']*)(?:"((?:[^"\\]|\\.)*)"|'((?:\\'|[^'])*)')?(?=\s
 const PASSING = /^(CLIENT (SETNAME|SETINFO|SYNC-WRITES|NO-EVICT|NO-TOUCH)|READONLY)\b/;
 
 const HELP =
-  "Type a command, such as GET key. Tab completes its name, and its summary is shown below. CLEAR empties this log.";
+  "Type a command, such as GET key. Tab completes names and options, and the arguments are shown below. CLEAR empties this log.";
 
 /**
  * The words of a line in upper case, to recognise commands by. Returns null if its quotes are unbalanced.

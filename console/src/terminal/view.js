@@ -6,7 +6,7 @@ import { ApiError } from "../api.js";
 import { useLoad } from "../hooks.js";
 import { html } from "../html.js";
 import { Failure } from "../widgets.js";
-import { docOf, loadDocs, suggest } from "./completion.js";
+import { docOf, hintOf, loadDocs, suggest } from "./completion.js";
 import { Shell, wordsOf } from "./shell.js";
 
 /** @typedef {{ prompt: string, line: string, output?: string }} Entry `output` is missing while the command runs. */
@@ -103,7 +103,7 @@ export function TerminalView({ isShown }) {
       const back = Math.min(history.length, Math.max(0, recalled - step));
       if (back !== recalled) setInput({ line: history[history.length - back] ?? "", recalled: back, chosen: null });
     } else if (event.key === "Tab" && !event.shiftKey && suggestions.length) {
-      type(`${suggestions[chosen ?? 0].name} `);
+      type(suggestions[chosen ?? 0].line);
     } else if (event.key === "Escape") {
       setInput({ line, recalled, chosen: null });
     } else {
@@ -128,7 +128,7 @@ export function TerminalView({ isShown }) {
   return html`<section class="card terminal" aria-label="Command line" hidden=${!isShown}>
     <div class="log" ref=${log} role="log" tabindex="0" aria-label="Commands and replies">
       <div class="welcome">
-        <p>Commands run on the whole cluster, with the rights of your user. Tab completes a name, ↑ and ↓ recall earlier lines.</p>
+        <p>Commands run on the whole cluster, with the rights of your user. Tab completes a name or an option, ↑ and ↓ recall earlier lines.</p>
         <div class="buttons">${EXAMPLES.map((example) => html`<button type="button" class="code" onClick=${() => type(example)}>${example}</button>`)}</div>
       </div>
       ${entries.map(
@@ -139,13 +139,13 @@ export function TerminalView({ isShown }) {
       )}
     </div>
     <form onSubmit=${submit}>
-      <ul id="suggestions" role="listbox" aria-label="Commands" hidden=${!suggestions.length}>
+      <ul id="suggestions" role="listbox" aria-label="Completions" hidden=${!suggestions.length}>
         ${suggestions.map(
           (
-            { name, summary },
+            { name, note, line: completed },
             index,
-          ) => html`<li id="suggestion-${index}" role="option" aria-selected=${index === chosen} onClick=${() => type(`${name} `)}>
-            <b class="code">${name}</b><span class="note">${summary}</span>
+          ) => html`<li id="suggestion-${index}" role="option" aria-selected=${index === chosen} onClick=${() => type(completed)}>
+            <b class="code">${name}</b><span class="note">${note}</span>
           </li>`,
         )}
       </ul>
@@ -156,7 +156,10 @@ export function TerminalView({ isShown }) {
         onInput=${(/** @type {{ currentTarget: HTMLInputElement }} */ event) => type(event.currentTarget.value)} />
       <button type="submit" class="primary">Run</button>
     </form>
-    <p class="note help">${doc && html`<b class="code">${doc.name}</b> ${doc.summary}. ${doc.complexity}`}</p>
+    <div class="note help">
+      <p class="code hint">${doc && html`<b>${doc.name}</b> ${hintOf(doc, line)}`}</p>
+      <p>${doc && `${doc.summary}. ${doc.complexity}`}</p>
+    </div>
     ${unconfirmed.length > 0 && html`<${ActionDialog} action=${confirmation} perform=${async () => unconfirmed.forEach(execute)} onDone=${close} onClose=${close} />`}
   </section>`;
 }
