@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 # Commands
 
 Commands work as in Redis and Valkey, with [a few differences](clients.md#where-it-differs-from-redis).
-`COMMAND DOCS name` returns the summary and the cost of each. `RINGFORT` is the command behind `ringfort cluster`.
+`COMMAND DOCS name` returns the arguments, the summary and the cost of each. `RINGFORT` is the command behind `ringfort cluster`.
 This page is generated from the declarations of the commands.
 ";
 
