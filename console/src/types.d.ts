@@ -161,6 +161,10 @@ export interface Setting {
   default: string;
   scope: "node" | "cluster";
   can_change: boolean;
+  is_fixed: boolean;
+  description: string;
+  range: string;
+  unit: string | null;
   is_secret: boolean;
 }
 

@@ -272,3 +272,22 @@ def test_top_goes_on_with_another_node_and_restores_the_terminal(cluster, ending
         os.write(controller, b"q") if ending == "key" else top.terminate()
         cluster.until("it ends", lambda: shows(b"") and top.poll() == 0)
         assert termios.tcgetattr(terminal) == before
+
+
+def test_settings_are_described_and_offered_only_if_they_have_an_effect(node):
+    settings = {setting["name"]: setting for setting in get(node, "settings").json["settings"]}
+    assert [name for name, setting in settings.items() if not setting["description"]] == []
+    kinds = {"hz": (False, True), "databases": (False, True), "port": (False, False), "timeout": (True, False)}
+    assert {name: (settings[name]["can_change"], settings[name]["is_fixed"]) for name in kinds} == kinds
+    units = {
+        "maxmemory": "bytes",
+        "commandlog-reply-larger-than": "bytes",
+        "commandlog-execution-slower-than": "microseconds",
+        "lease-ms": "milliseconds",
+        "timeout": "seconds",
+        "lfu-decay-time": "minutes",
+        "maxclients": None,
+    }
+    assert {name: settings[name]["unit"] for name in units} == units
+    assert settings["replica-reads"]["range"] == "off, zone, any"
+    assert run(node, "CONFIG SET hz 100").json["replies"] == [{"status": "OK"}]

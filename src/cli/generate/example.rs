@@ -2,10 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::config::directives::find;
-
-/// The page that explains each setting. A test keeps its names and defaults right.
-const PAGE: &str = include_str!("../../../docs/settings.md");
+use crate::ops::manual::{self, Entry};
 
 /// What comes before the settings.
 const HEAD: &str = "\
@@ -20,66 +17,29 @@ data-dir /var/lib/ringfort
 /// Columns of a comment.
 const WIDTH: usize = 100;
 
-/// A row of the page's tables.
-struct Row<'p> {
-    name: &'p str,
-    range: String,
-    meaning: String,
-}
-
 /// The text of the file.
 pub(super) fn configuration() -> String {
-    let mut text = HEAD.to_owned();
-    let (settings, _) = PAGE.split_once("\n## Settings with one value").unwrap_or((PAGE, ""));
-    for section in settings.split("\n## ").skip(1) {
-        let mut rows = section.lines().filter_map(row).filter(|row| row.name != "data-dir").peekable();
-        if rows.peek().is_some() {
-            let _ = write!(text, "\n\n### {}\n", section.lines().next().unwrap_or_default());
+    let (mut text, mut section) = (HEAD.to_owned(), "");
+    for entry in manual::entries().iter().filter(|entry| entry.directive.name != "data-dir") {
+        if std::mem::replace(&mut section, entry.section) != entry.section {
+            let _ = write!(text, "\n\n### {section}\n");
         }
-        rows.for_each(|row| add(&mut text, &row));
+        add(&mut text, entry);
     }
     text
 }
 
-/// The setting that a line explains, if it does.
-fn row(line: &str) -> Option<Row<'_>> {
-    let cells: Vec<&str> = line.strip_prefix('|')?.split('|').map(str::trim).collect();
-    let [name, _, _, _, range, meaning, _] = cells[..] else { return None };
-    let name = name.trim_matches('`');
-    find(name)?;
-    Some(Row { name, range: plain(range), meaning: plain(meaning) })
-}
-
-/// Text without the marks of Markdown.
-fn plain(text: &str) -> String {
-    let mut plain = String::new();
-    let mut rest = text;
-    while let Some((before, (label, after))) =
-        rest.split_once('[').and_then(|(before, link)| Some((before, link.split_once("](")?)))
-    {
-        plain.extend([before, label]);
-        rest = after.split_once(')').map_or("", |(_, rest)| rest);
-    }
-    plain.push_str(rest);
-    plain.replace('`', "")
-}
-
-fn add(text: &mut String, row: &Row<'_>) {
-    let default = find(row.name).map(|directive| directive.default()).unwrap_or_default();
+fn add(text: &mut String, entry: &Entry) {
+    let name = entry.directive.name;
     text.push('\n');
-    comment(text, &capitalised(&row.meaning));
-    if !row.range.is_empty() {
-        comment(text, &format!("Values: {}", row.range));
+    comment(text, &entry.meaning);
+    if !entry.range.is_empty() {
+        comment(text, &format!("Values: {}", entry.range));
     }
-    let _ = match &*default {
-        "" => writeln!(text, "#{} \"\"", row.name),
-        default => writeln!(text, "#{} {default}", row.name),
+    let _ = match &*entry.directive.default() {
+        "" => writeln!(text, "#{name} \"\""),
+        default => writeln!(text, "#{name} {default}"),
     };
-}
-
-fn capitalised(text: &str) -> String {
-    let mut chars = text.chars();
-    chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
 /// Adds a sentence in lines that are not too long.
@@ -120,9 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn text_loses_the_marks_of_markdown_and_is_broken_into_lines() {
-        assert_eq!(plain("a [server `b`](c.md#d) and [e](f)."), "a server b and e.");
-        assert_eq!(plain("one [ alone"), "one [ alone");
+    fn text_is_broken_into_lines() {
         let mut text = String::new();
         comment(&mut text, &"word ".repeat(30));
         assert!(text.lines().all(|line| line.starts_with("# word") && line.len() <= WIDTH), "{text}");

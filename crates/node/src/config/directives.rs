@@ -43,6 +43,8 @@ pub enum When {
     Start,
     /// At any time. It is never shown.
     Secret,
+    /// It has one value only. `CONFIG SET` accepts it, without effect.
+    Inert,
     /// It has one value only, which is immutable.
     Never,
 }
@@ -71,7 +73,12 @@ impl Scope {
 impl Directive {
     /// Whether `CONFIG SET` may change it.
     pub fn can_change(&self) -> bool {
-        matches!(self.when, When::Running | When::Secret)
+        matches!(self.when, When::Running | When::Secret | When::Inert)
+    }
+
+    /// Whether the node always behaves as if it had its default value.
+    pub fn is_fixed(&self) -> bool {
+        matches!(self.when, When::Inert | When::Never)
     }
 
     /// Whether `CONFIG GET` shows its value.
@@ -196,7 +203,7 @@ macro_rules! fixed {
         Directive {
             name: $name,
             aliases: &[],
-            when: When::Running,
+            when: When::Inert,
             scope: Scope::Node,
             print: |_| $value.into(),
             parse: |_, text| match text.eq_ignore_ascii_case($value) {

@@ -15,6 +15,7 @@ pub mod facts;
 pub mod health;
 pub mod http;
 pub mod login;
+pub mod manual;
 pub mod metrics;
 pub mod sentinel;
 pub mod summary;

@@ -19,6 +19,7 @@ use crate::{
         Watched,
         doctor::{Cluster, Patient, diagnose},
         http::{self, Answer, JSON},
+        manual,
         summary::Summary,
     },
     runtime::ticks,
@@ -187,13 +188,18 @@ pub(super) async fn settings(call: Arc<Call>) -> Result<Answer, Failure> {
     call.respond(|call| {
         let describe = |(name, value): (&str, String)| {
             let directive = directives::find(name).filter(|directive| directive.name == name)?;
+            let entry = manual::entry(name);
             Some(serde_json::json!({
                 "name": name,
                 "value": if is_secret(name) && !value.is_empty() { "********" } else { &value },
-            "is_secret": is_secret(name),
+                "is_secret": is_secret(name),
                 "default": directive.default(),
                 "scope": directive.scope.name(),
-                "can_change": directive.can_change(),
+                "can_change": directive.can_change() && !directive.is_fixed(),
+                "is_fixed": directive.is_fixed(),
+                "description": entry.map_or(manual::FIXED, |entry| entry.meaning.as_str()),
+                "range": entry.map_or("", |entry| entry.range.as_str()),
+                "unit": entry.and_then(manual::Entry::unit),
             }))
         };
         let all = call.watched.node.config.load().get(std::iter::once(&b"*"[..]));
