@@ -125,11 +125,11 @@ def test_the_charts_are_full_when_the_page_opens(page, shared, node, client):
     def has_history():
         client.pipeline([("SET", key, 1) for key in range(500)] + [("GET", key) for key in range(1_000)])
         total = request(shared.nodes[1], "GET", "/api/v1/history").json["total"]
-        return any(total["hit_ratio"]) and any(total["latency_p99_micros"]) and any(total["forwarded_ratio"])
+        return any(total["hit_ratio"]) and any(total["response_p99_micros"]) and any(total["forwarded_ratio"])
 
     shared.until("the load is in the history", has_history)
     page.goto(url(shared.nodes[2], "charts"))
-    expect(page.locator(".charts .card")).to_have_count(9)
+    expect(page.locator(".charts .card")).to_have_count(12)
     for title in ("Requests", "Hit ratio", "Latency", "Evictions and expiries", "Replication lag", "Forwarded share"):
         expect(card(page, title).locator("canvas")).to_be_visible()
     expect(card(page, "Memory").locator(".legend")).to_contain_text("Limit 1.17 GB")

@@ -31,14 +31,18 @@ impl Scrape {
                 return Err(wrong("a bad name or an empty text"));
             }
             let kind = lines.next().and_then(|line| line.strip_prefix(&format!("# TYPE {name} ")));
-            let kind =
-                kind.filter(|kind| ["counter", "gauge"].contains(kind)).ok_or_else(|| wrong("no # TYPE"))?;
+            let kind = kind
+                .filter(|kind| ["counter", "gauge", "histogram"].contains(kind))
+                .ok_or_else(|| wrong("no # TYPE"))?;
             let mut family = Family { kind: kind.into(), samples: Vec::new() };
             let mut seen = HashSet::new();
             while let Some(line) = lines.next_if(|line| !line.starts_with('#')) {
-                let (labels, value) =
-                    sample(name, line).ok_or_else(|| format!("no sample of {name}: {line}"))?;
-                if !seen.insert(labels.clone()) {
+                let suffixes: &[&str] =
+                    if kind == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
+                let read = |suffix: &&'static str| Some((*suffix, sample(&format!("{name}{suffix}"), line)?));
+                let (suffix, (labels, value)) =
+                    suffixes.iter().find_map(read).ok_or_else(|| format!("no sample of {name}: {line}"))?;
+                if !seen.insert((suffix, labels.clone())) {
                     return Err(format!("the same labels twice: {line}"));
                 }
                 family.samples.push((labels, value));

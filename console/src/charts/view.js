@@ -13,6 +13,7 @@ import { Card, Empty, MissingNodes, Segments, when } from "../widgets.js";
 import { Plot } from "./plot.js";
 
 /** @import { History, Loaded, NodeFigures, Series, ViewProps } from "../types.js" */
+/** @import { Line, PlotProps } from "./plot.js" */
 
 const POINTS_LIMIT = 720;
 const MINUTES = [5, 15, 60];
@@ -20,9 +21,15 @@ const MINUTES = [5, 15, 60];
 /** The value of the parameter `node` that shows a line for each node. */
 const EACH = "each";
 
-const DASHES = [undefined, [5, 3], [1.5, 2.5]];
+const DASHES = [undefined, [5, 3], [1.5, 2.5], [7, 2.5, 1.5, 2.5]];
 
-/** Each chart with its series and their labels. Nodes are compared by the series at `compared`, or the first. */
+/** The series of all errors. Each code that has occurred has a series of this name, a colon and the code. */
+const ERRORS = "errors_per_second";
+
+/**
+ * Each chart with its series and their labels. Nodes are compared by the series at `compared`, or the first.
+ * @type {(Omit<PlotProps, "x" | "lines"> & { title: string, note: string, compared?: number, series: Record<string, string> })[]}
+ */
 const CHARTS = [
   {
     title: "Requests",
@@ -33,11 +40,27 @@ const CHARTS = [
   { title: "Hit ratio", note: "Reads that find their key", format: percent, most: 1, series: { hit_ratio: "Hits" } },
   {
     title: "Latency",
-    note: "Time to run a command, without the network; sampled",
+    note: "From request to reply, with forwarding and waiting",
     format: micros,
     isLogarithmic: true,
+    compared: 2,
+    series: { response_p50_micros: "p50", response_p99_micros: "p99", response_max_micros: "Max" },
+  },
+  { title: "Errors", note: "Error replies per second", format: compact, series: { [ERRORS]: "Errors" } },
+  { title: "CPU", note: "Cores in use, by all threads", format: compact, least: 0.2, series: { cpu_cores: "Cores" } },
+  {
+    title: "Network",
+    note: "Bytes per second",
+    format: size,
+    isBytes: true,
+    least: 1024,
     compared: 1,
-    series: { latency_p50_micros: "p50", latency_p99_micros: "p99", latency_p999_micros: "p99.9" },
+    series: {
+      client_received_bytes_per_second: "From clients",
+      client_sent_bytes_per_second: "To clients",
+      peer_received_bytes_per_second: "From nodes",
+      peer_sent_bytes_per_second: "To nodes",
+    },
   },
   {
     title: "Memory",
@@ -71,7 +94,7 @@ const CHARTS = [
 ];
 
 /**
- * Appends new points. Those of a node that has died meanwhile stay.
+ * Appends new points.
  * @param {History | undefined} old
  * @param {History} added
  * @returns {History}
@@ -85,7 +108,9 @@ function append(old, added) {
       ...(before?.[name] ?? old.times_ms.map(() => null)),
       ...(after?.[name] ?? added.times_ms.map(() => null)),
     ];
-    return Object.fromEntries(Object.keys(added.total).map((name) => [name, values(name).slice(-POINTS_LIMIT)]));
+    return Object.fromEntries(
+      Object.keys({ ...before, ...after }).map((name) => [name, values(name).slice(-POINTS_LIMIT)]),
+    );
   };
   const ids = Object.keys({ ...old.nodes, ...added.nodes });
   return {
@@ -94,6 +119,25 @@ function append(old, added) {
     total: join(old.total, added.total),
     nodes: Object.fromEntries(ids.map((id) => [id, join(old.nodes[id], added.nodes[id])])),
   };
+}
+
+/**
+ * One line for each error code that has occurred from the index `first` on.
+ * @param {Series} total
+ * @param {number} first
+ * @returns {Line[]}
+ */
+function errorLines(total, first) {
+  const all = total[ERRORS].slice(first);
+  return Object.keys(total)
+    .filter((name) => name.startsWith(`${ERRORS}:`) && total[name].slice(first).some(Boolean))
+    .sort()
+    .map((name, index) => ({
+      label: name.slice(ERRORS.length + 1),
+      color: PALETTE[index % PALETTE.length],
+      // A response has no series for a code that did not occur in it.
+      values: all.map((sum, step) => (sum === null ? null : (total[name][first + step] ?? 0))),
+    }));
 }
 
 /** @param {{ nodes: NodeFigures[] }} props */
@@ -122,6 +166,8 @@ function Charts({ cluster, history, scope, minutes, events, figures }) {
   const linesOf = (chart) => {
     const series = Object.entries(chart.series);
     if (scope !== EACH) {
+      const byCode = ERRORS in chart.series ? errorLines(history.total, first) : [];
+      if (byCode.length) return byCode;
       return series.map(([name, label], index) => ({
         label,
         color: PALETTE[index],
@@ -178,12 +224,12 @@ export function ChartsView({ cluster, events, figures, params }) {
         ${sorted(cluster.nodes).map((node) => html`<option value=${node.id}>${show(node.address)}</option>`)}
       </select>
       <${Segments} label="Time range" options=${ranges} />
-      <span class="note">Each node keeps its own last hour. Dashed vertical lines mark events.</span>
+      <span class="note">Dashed vertical lines mark events.</span>
     </div>
     ${when(history, (data) =>
       data.times_ms.length
         ? html`<${Charts} ...${{ cluster, scope, minutes, events, figures }} history=${data} />`
         : html`<${MissingNodes} nodes=${data.missing} />
-            <div class="card"><${Empty}>${isDown ? "This node is down, and so is its history." : "The first values arrive within ten seconds."}<//></div>`,
+            <div class="card"><${Empty}>${isDown ? "This node is down, and no other node has its history." : "The first values arrive within ten seconds."}<//></div>`,
     )}`;
 }

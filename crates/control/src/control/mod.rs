@@ -68,7 +68,7 @@ use crate::{
     node::Node,
     replication::roles,
     runtime::{lock::lock, tasks, ticks},
-    telemetry::history::History,
+    telemetry::{archive::Archive, history::History},
 };
 
 /// How often the conductor runs if nothing wakes it.
@@ -159,6 +159,7 @@ pub struct Control {
     slot_rule: tokio::sync::Mutex<()>,
     oom_history: Mutex<usage::OomHistory>,
     history: Mutex<History>,
+    archive: Mutex<Archive>,
     /// The connections for [`inspect`].
     inspections: Calls,
     /// Held while this node announces its capacity, so that announcements stay in order.
@@ -186,6 +187,7 @@ pub fn start(start: Start) -> Arc<Control> {
         slot_rule: tokio::sync::Mutex::default(),
         oom_history: Mutex::default(),
         history: Mutex::default(),
+        archive: Mutex::default(),
         announcing: tokio::sync::Mutex::default(),
         gate: OnceCell::new(),
     });
@@ -210,6 +212,7 @@ async fn start_serving(control: Arc<Control>) {
     control.pass_gate().await;
     tasks::control("upgrade", Arc::clone(&control).finish_upgrade());
     tasks::control("conductor", Arc::clone(&control).conduct());
+    tasks::control("histories", Arc::clone(&control).copy_histories());
     tasks::control("balancer", Arc::clone(&control).balance_by_load());
     tasks::control("capacity", Arc::clone(&control).publish_capacity());
     tasks::control("saves", Arc::clone(&control).lead_saves());

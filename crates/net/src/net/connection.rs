@@ -360,7 +360,9 @@ impl Connection {
             let came = read + fresh.len();
             router.continue_turn();
             router.count_received(came as u64);
-            self.shared.active.store(router.now().boot, Ordering::Relaxed);
+            let now = router.now().boot;
+            router.set_arrival(of.stalls.arrival(now, self.shared.active.load(Ordering::Relaxed)));
+            self.shared.active.store(now, Ordering::Relaxed);
             if input.is_empty() {
                 if let Some(batch) = parsed {
                     router.preload_batch(batch);
@@ -598,7 +600,10 @@ pub(super) fn serve(
         of.publish_client_count();
         of.node.clients.leave(this.shared.id);
         of.node.pubsub.disconnect(this.shared.id);
-        of.with_router(|router| router.handle_client_closed(this.key));
+        of.with_router(|router| {
+            this.session.borrow_mut().abandon_requests(router);
+            router.handle_client_closed(this.key);
+        });
         of.ended.notify_one();
     }
 }

@@ -114,7 +114,7 @@ pub(super) async fn keep(of: Rc<EventLoop>, link: Rc<Link>, peer: PeerIndex) {
 
 /// Has requests for a peer go by `stream`, until that breaks or is to be closed.
 pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: Connection) {
-    let stream = Rc::new(Stream::new(stream));
+    let stream = Rc::new(Stream::new(stream).counted_in(&of.node.stats.peer_traffic));
     *link.stream.borrow_mut() = Some(Rc::clone(&stream));
     of.with_router(|router| {
         router.begin_turn();
@@ -259,8 +259,8 @@ pub(super) struct PeerConnection {
 }
 
 impl PeerConnection {
-    pub(super) fn new(stream: Detached, key: ConnKey) -> io::Result<Rc<Self>> {
-        let stream = Stream::new(stream.attach()?);
+    pub(super) fn new(of: &EventLoop, stream: Detached, key: ConnKey) -> io::Result<Rc<Self>> {
+        let stream = Stream::new(stream.attach()?).counted_in(&of.node.stats.peer_traffic);
         let (dirty, out, ran_here, part_end, lost, task, charged_input, charged_output) = Default::default();
         Ok(Rc::new(Self {
             dirty,

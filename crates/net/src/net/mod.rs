@@ -20,6 +20,7 @@ pub mod listen;
 pub mod loading;
 mod send_queue;
 mod socket;
+mod stall;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -51,6 +52,7 @@ use self::{
     link::PeerConnection,
     listen::Listener,
     socket::{Accepting, Socket},
+    stall::StallTimer,
 };
 pub use self::{
     connection::{TOO_MANY, is_protected},
@@ -165,6 +167,7 @@ pub(crate) struct EventLoop {
     /// The connections that are owed something.
     owed: RefCell<Vec<Unsent>>,
     held: Held,
+    stalls: StallTimer,
     accounts: Accounts,
     /// Clients that have got messages, and what wakes the loop to send all that it owes.
     arrivals: Arc<Arrivals>,
@@ -224,6 +227,7 @@ impl EventLoop {
         tasks::local("handovers", Rc::clone(&this).accept_handovers(handovers));
         tasks::local("flush", Rc::clone(&this).flush_forever());
         tasks::local("held", Rc::clone(&this).release_held());
+        tasks::local("stalls", Rc::clone(&this).detect_stalls());
         tasks::local("topology", Rc::clone(&this).follow_topology(topology));
         tasks::local("retry", Rc::clone(&this).retry_forever());
         tasks::local("acks", Rc::clone(&this).release_replicated());
@@ -258,6 +262,7 @@ impl EventLoop {
             links: RefCell::default(),
             owed: RefCell::default(),
             held: Held::default(),
+            stalls: StallTimer::default(),
             accounts: Accounts::default(),
             arrivals: Arc::default(),
             arrived: RefCell::default(),
@@ -404,7 +409,7 @@ impl EventLoop {
     async fn accept_peers(self: Rc<Self>, mut peers: mpsc::UnboundedReceiver<Detached>) {
         while let Some(stream) = peers.recv().await {
             let key = self.new_key();
-            match PeerConnection::new(stream, key) {
+            match PeerConnection::new(&self, stream, key) {
                 Ok(connection) => {
                     self.peers.borrow_mut().insert(key, Rc::clone(&connection));
                     tasks::local("peer", link::serve(Rc::clone(&self), connection));
@@ -817,6 +822,7 @@ impl EventLoop {
         }
         let mut router = self.router.borrow_mut();
         router.count_sent(bytes_out);
+        router.measure_responses();
         for (link, peer) in self.links.borrow().iter().zip(0..) {
             link.flush(&mut router, peer);
         }

@@ -402,7 +402,8 @@ fn a_peer_that_takes_no_requests_leaves_the_loop_at_rest() {
 fn a_peer_that_takes_no_replies_leaves_the_loop_at_rest() {
     with_loop(async |this, clock| {
         let (mut there, stream) = connected().await;
-        let connection = PeerConnection::new(stream.into_std().unwrap().into(), this.new_key()).unwrap();
+        let connection =
+            PeerConnection::new(&this, stream.into_std().unwrap().into(), this.new_key()).unwrap();
         tasks::local("peer", link::serve(Rc::clone(&this), Rc::clone(&connection)));
         let left = || connection.out.borrow().len();
         there.write_all(&peer_request(0, &["SET", "k", &"v".repeat(100_000)])).await.unwrap();
@@ -433,7 +434,8 @@ fn a_peer_that_takes_no_replies_leaves_the_loop_at_rest() {
 fn a_peer_that_reads_late_is_owed_few_replies_and_gets_all() {
     with_loop(async |this, _| {
         let (mut there, stream) = connected().await;
-        let connection = PeerConnection::new(stream.into_std().unwrap().into(), this.new_key()).unwrap();
+        let connection =
+            PeerConnection::new(&this, stream.into_std().unwrap().into(), this.new_key()).unwrap();
         tasks::local("peer", link::serve(Rc::clone(&this), Rc::clone(&connection)));
         let owed = || connection.out.borrow().len();
         there.write_all(&peer_request(0, &["SET", "k", &"v".repeat(100_000)])).await.unwrap();
@@ -467,7 +469,8 @@ fn nothing_is_run_for_a_node_once_it_is_known_to_be_dead() {
                 TcpStream::from_std(StdStream::Real(other_there.1.try_clone().unwrap())).unwrap(),
             );
             let connection =
-                PeerConnection::new(StdStream::Real(there.1.try_clone().unwrap()).into(), key).unwrap();
+                PeerConnection::new(&this, StdStream::Real(there.1.try_clone().unwrap()).into(), key)
+                    .unwrap();
             this.peers.borrow_mut().insert(key, Rc::clone(&connection));
             tasks::local("peer", link::serve(Rc::clone(&this), Rc::clone(&connection)));
             let_all_run(10).await;

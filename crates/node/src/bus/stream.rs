@@ -8,7 +8,7 @@
 use std::{
     io::{self, IoSlice},
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{
             AtomicBool, AtomicU64,
             Ordering::{Relaxed, SeqCst},
@@ -24,6 +24,7 @@ use crate::runtime::ticks;
 use crate::{
     env::net::{self, TcpStream},
     runtime::lock::lock,
+    telemetry::stats::PeerTraffic,
     tls::{Channel, Connection},
 };
 
@@ -56,6 +57,7 @@ pub struct Stream {
     /// Whether [`Stream::report_stalls`] waits for the next write, and what wakes it.
     awaits_write: AtomicBool,
     written: tokio::sync::Notify,
+    traffic: Option<Arc<PeerTraffic>>,
 }
 
 impl Stream {
@@ -64,7 +66,22 @@ impl Stream {
         let (socket, channel) = connection.into_parts();
         let (heard, is_open, awaits_write, written) = Default::default();
         let opened = tokio::time::Instant::now();
-        Self { socket, channel: channel.map(Mutex::new), heard, is_open, opened, awaits_write, written }
+        Self {
+            socket,
+            channel: channel.map(Mutex::new),
+            heard,
+            is_open,
+            opened,
+            awaits_write,
+            written,
+            traffic: None,
+        }
+    }
+
+    /// Adds the bytes that are read and written to `traffic`.
+    #[must_use]
+    pub fn counted_in(self, traffic: &Arc<PeerTraffic>) -> Self {
+        Self { traffic: Some(Arc::clone(traffic)), ..self }
     }
 
     /// How often something was read.
@@ -91,6 +108,9 @@ impl Stream {
             None => net::receive(&self.socket, buffer)?,
             Some(channel) => self.read_channel(&mut lock(channel), buffer)?,
         };
+        if let Some(traffic) = &self.traffic {
+            traffic.received.add(len as u64);
+        }
         self.heard.fetch_add(1, Relaxed);
         self.is_open.store(false, SeqCst);
         Ok(len)
@@ -116,6 +136,9 @@ impl Stream {
             Some(channel) => lock(channel).send(&[IoSlice::new(bytes)], |tls| self.socket.try_write(tls)),
         };
         let len = sent?;
+        if let Some(traffic) = &self.traffic {
+            traffic.sent.add(len as u64);
+        }
         self.is_open.store(true, SeqCst);
         if self.awaits_write.load(SeqCst) && self.awaits_write.swap(false, SeqCst) {
             self.written.notify_one();

@@ -1,16 +1,20 @@
 //! A small histogram of command durations, which can be added up over nodes.
 //!
-//! Each power of two has two buckets, from 64 ns to 4 s. Percentiles are interpolated within a bucket.
+//! Each power of two has two buckets, from 64 ns to a minute. Percentiles are interpolated within a bucket.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use serde::{Deserialize, Serialize};
 
-const BUCKETS: usize = 52;
+const BUCKETS: usize = 60;
 const BUCKETS_PER_DOUBLING: f64 = 2.0;
 
 /// The lower bound of the first bucket. Shorter and longer durations count in the first and the last bucket.
 const SHORTEST_NS: f64 = 64.0;
+
+fn bucket_of(nanos: u64) -> u8 {
+    (((nanos as f64 / SHORTEST_NS).log2() * BUCKETS_PER_DOUBLING) as u8).min(BUCKETS as u8 - 1)
+}
 
 /// Counts durations on any thread.
 #[derive(Debug)]
@@ -25,8 +29,7 @@ impl Default for Recorder {
 impl Recorder {
     /// Counts `count` commands that took `nanos` each.
     pub fn record(&self, nanos: u64, count: u64) {
-        let bucket = ((nanos as f64 / SHORTEST_NS).log2() * BUCKETS_PER_DOUBLING) as usize;
-        self.0[bucket.min(BUCKETS - 1)].fetch_add(count, Relaxed);
+        self.0[usize::from(bucket_of(nanos))].fetch_add(count, Relaxed);
     }
 
     /// Returns the durations since the last call.
@@ -43,11 +46,18 @@ pub struct Durations(Vec<(u8, u32)>);
 impl Durations {
     /// Adds other durations.
     pub fn add(&mut self, other: &Self) {
-        for &(bucket, count) in &other.0 {
-            match self.0.binary_search_by_key(&bucket, |(bucket, _)| *bucket) {
-                Ok(index) => self.0[index].1 = self.0[index].1.saturating_add(count),
-                Err(index) => self.0.insert(index, (bucket, count)),
-            }
+        other.0.iter().for_each(|&(bucket, count)| self.add_to_bucket(bucket, count));
+    }
+
+    /// Counts `count` commands that took `nanos` each.
+    pub fn record(&mut self, nanos: u64, count: u32) {
+        self.add_to_bucket(bucket_of(nanos), count);
+    }
+
+    fn add_to_bucket(&mut self, bucket: u8, count: u32) {
+        match self.0.binary_search_by_key(&bucket, |(bucket, _)| *bucket) {
+            Ok(index) => self.0[index].1 = self.0[index].1.saturating_add(count),
+            Err(index) => self.0.insert(index, (bucket, count)),
         }
     }
 

@@ -1,18 +1,47 @@
 //! The last hour of a node, for charts: one [`Point`] every five seconds.
 //!
 //! The times of points are multiples of the step on the wall clock, so the points of different nodes can be added up.
+//! Points travel as JSON. A field that earlier releases do not send needs a default.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::durations::Durations;
+use super::{durations::Durations, response_times::Responses};
 
 /// The time between two points.
 pub const STEP_MS: u64 = 5_000;
 
 /// The points that a node keeps: one hour.
 pub const POINTS_LIMIT: usize = 720;
+
+/// The error codes that are counted separately. Scripts can make up any code, and the history is shown without a login.
+const ERROR_CODES: [&str; 21] = [
+    "ASK",
+    "BUSY",
+    "BUSYGROUP",
+    "BUSYKEY",
+    "CLUSTERDOWN",
+    "CROSSSLOT",
+    "ERR",
+    "EXECABORT",
+    "LOADING",
+    "MISCONF",
+    "MOVED",
+    "NOAUTH",
+    "NOGROUP",
+    "NOPERM",
+    "NOREPLICAS",
+    "NOSCRIPT",
+    "OOM",
+    "TRYAGAIN",
+    "UNKNOWN",
+    "WRONGPASS",
+    "WRONGTYPE",
+];
+
+/// Stands for all other error codes.
+const OTHER_CODES: &str = "other";
 
 /// Counts of events, or their rates per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,6 +73,33 @@ impl<T> Activity<T> {
     }
 }
 
+/// The use of CPU and network: counts, or their rates per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Resources<T> {
+    /// CPU time of the process, in microseconds.
+    pub cpu_micros: T,
+    /// Bytes from clients.
+    pub client_in: T,
+    /// Bytes to clients.
+    pub client_out: T,
+    /// Bytes from other nodes.
+    pub peer_in: T,
+    /// Bytes to other nodes.
+    pub peer_out: T,
+}
+
+impl<T> Resources<T> {
+    fn zip<R>(self, other: Self, combine: impl Fn(T, T) -> R) -> Resources<R> {
+        Resources {
+            cpu_micros: combine(self.cpu_micros, other.cpu_micros),
+            client_in: combine(self.client_in, other.client_in),
+            client_out: combine(self.client_out, other.client_out),
+            peer_in: combine(self.peer_in, other.peer_in),
+            peer_out: combine(self.peer_out, other.peer_out),
+        }
+    }
+}
+
 /// Values at one instant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauges {
@@ -66,8 +122,17 @@ pub struct Point {
     pub rates: Activity<f32>,
     /// The values at its end.
     pub gauges: Gauges,
-    /// The durations of its sampled commands.
+    /// The execution times of its sampled commands.
     pub durations: Durations,
+    /// The response times of all its requests.
+    #[serde(default)]
+    pub responses: Responses,
+    /// The mean use of resources; `None` from a release that does not report it.
+    #[serde(default)]
+    pub resources: Option<Resources<f32>>,
+    /// Error replies per second, for the codes that occurred; `None` from a release that does not report them.
+    #[serde(default)]
+    pub errors: Option<BTreeMap<String, f32>>,
 }
 
 impl Point {
@@ -82,18 +147,39 @@ impl Point {
             lag_bytes: own.lag_bytes.max(theirs.lag_bytes),
         };
         self.durations.add(&other.durations);
+        self.responses.add(&other.responses);
+        if let Some(theirs) = other.resources {
+            self.resources = Some(self.resources.unwrap_or_default().zip(theirs, |own, other| own + other));
+        }
+        if let Some(theirs) = &other.errors {
+            let own = self.errors.get_or_insert_default();
+            theirs.iter().for_each(|(code, rate)| *own.entry(code.clone()).or_default() += rate);
+        }
     }
+}
+
+/// The counters of a node.
+#[derive(Clone, Debug, Default)]
+pub struct Counters {
+    /// Its requests, and their effects.
+    pub activity: Activity<u64>,
+    /// Its use of resources.
+    pub resources: Resources<u64>,
+    /// Its error replies, by code.
+    pub errors: BTreeMap<String, u64>,
 }
 
 /// The state of a node at one instant.
 #[derive(Debug, Default)]
 pub struct Reading {
     /// Its counters.
-    pub counts: Activity<u64>,
+    pub counts: Counters,
     /// Its gauges.
     pub gauges: Gauges,
     /// The durations of the sampled commands since the last reading.
     pub durations: Durations,
+    /// The response times since the last reading.
+    pub responses: Responses,
 }
 
 /// The points of one node, in ascending order of time.
@@ -101,27 +187,47 @@ pub struct Reading {
 pub struct History {
     points: VecDeque<Point>,
     /// The step and the boot time of the last reading, and its counters.
-    last: Option<(u64, u64, Activity<u64>)>,
+    last: Option<(u64, u64, Counters)>,
 }
 
 impl History {
     /// Adds a point if a step has ended. Call it at least once a second.
     pub fn advance(&mut self, wall_ms: u64, boot_ns: u64, read: impl FnOnce() -> Reading) {
         let time_ms = wall_ms - wall_ms % STEP_MS;
-        if self.last.is_some_and(|(last_ms, ..)| last_ms == time_ms) {
+        if self.last.as_ref().is_some_and(|(last_ms, ..)| *last_ms == time_ms) {
             return;
         }
-        let Reading { counts, gauges, durations } = read();
-        let Some((_, then_ns, before)) = self.last.replace((time_ms, boot_ns, counts)) else { return };
+        let Reading { counts, gauges, durations, responses } = read();
+        let Some((_, then_ns, before)) = self.last.replace((time_ms, boot_ns, counts.clone())) else {
+            return;
+        };
         let seconds = boot_ns.saturating_sub(then_ns).max(1) as f32 / 1e9;
         // A counter that has become smaller was reset, and has counted from zero since.
-        let rates = counts.zip(before, |now, before| now.checked_sub(before).unwrap_or(now) as f32 / seconds);
+        let rate = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now) as f32 / seconds;
+        let rates = counts.activity.zip(before.activity, rate);
+        let resources = Some(counts.resources.zip(before.resources, rate));
+        let mut errors = BTreeMap::<String, f32>::new();
+        for (code, now) in &counts.errors {
+            let rate = rate(*now, before.errors.get(code).copied().unwrap_or(0));
+            if rate > 0.0 {
+                let code = if ERROR_CODES.contains(&code.as_str()) { code.as_str() } else { OTHER_CODES };
+                *errors.entry(code.into()).or_default() += rate;
+            }
+        }
         // The wall clock may have been set back.
         self.points.truncate(self.points.partition_point(|point| point.time_ms < time_ms));
         if self.points.len() == POINTS_LIMIT {
             self.points.pop_front();
         }
-        self.points.push_back(Point { time_ms, rates, gauges, durations });
+        self.points.push_back(Point {
+            time_ms,
+            rates,
+            gauges,
+            durations,
+            responses,
+            resources,
+            errors: Some(errors),
+        });
     }
 
     /// The points after a time, and in any case the newest one.
@@ -141,8 +247,9 @@ mod tests {
     use super::*;
 
     fn advance(history: &mut History, wall_s: u64, boot_s: u64, requests: u64) {
-        let reading =
-            || Reading { counts: Activity { requests, ..Activity::default() }, ..Reading::default() };
+        let counts =
+            Counters { activity: Activity { requests, ..Activity::default() }, ..Counters::default() };
+        let reading = || Reading { counts, ..Reading::default() };
         history.advance(wall_s * 1_000, boot_s * 1_000_000_000, reading);
     }
 

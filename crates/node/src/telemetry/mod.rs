@@ -1,5 +1,6 @@
 //! What a node notes about its own work: counters, how long commands take, and which of them stood out.
 
+pub mod archive;
 pub mod commandlog;
 pub mod cross_shard;
 pub mod durations;
@@ -7,6 +8,7 @@ pub mod history;
 pub mod hotkeys;
 pub mod latency;
 pub mod load;
+pub mod response_times;
 pub mod sampler;
 pub mod slot_patterns;
 pub mod stats;

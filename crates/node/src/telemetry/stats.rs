@@ -1,11 +1,11 @@
 //! What a node has done since it started, or since CONFIG RESETSTAT.
 
 use std::sync::{
-    Mutex,
+    Arc, Mutex,
     atomic::{AtomicU64, Ordering},
 };
 
-use super::cross_shard::Sampler;
+use super::{cross_shard::Sampler, response_times::ResponseTimes};
 use crate::runtime::{lock::lock, striped::Striped};
 
 /// A number that only grows, until it is reset.
@@ -30,6 +30,15 @@ impl Counter {
     }
 }
 
+/// The bytes of forwarded requests, their replies, and replication.
+#[derive(Debug, Default)]
+pub struct PeerTraffic {
+    /// From other nodes.
+    pub received: Counter,
+    /// To other nodes.
+    pub sent: Counter,
+}
+
 macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident;)*) => {
         /// The counters of a node.
@@ -38,6 +47,10 @@ macro_rules! stats {
             $($(#[$doc])* pub $name: Counter,)*
             /// A sample of the latest `cross_shard_transactions`.
             pub recent_cross_shard: Sampler,
+            /// The time from request to reply.
+            pub response_times: ResponseTimes,
+            /// Shared with the connections to other nodes.
+            pub peer_traffic: Arc<PeerTraffic>,
             rates: Mutex<Rates>,
         }
 
@@ -46,6 +59,9 @@ macro_rules! stats {
             pub fn reset(&self) {
                 $(self.$name.reset();)*
                 self.recent_cross_shard.reset();
+                self.response_times.reset();
+                self.peer_traffic.received.reset();
+                self.peer_traffic.sent.reset();
             }
 
             /// All counters, with what they are called here.

@@ -48,7 +48,8 @@ impl Outlet {
         while let Some(at) = address() {
             let attempt = self.bus.connect(to.node, &at, Purpose::Outlet);
             if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_LIMIT, attempt).await {
-                let (stream, link) = (Stream::new(stream), self.new_link());
+                let (stream, link) =
+                    (Stream::new(stream).counted_in(&self.node.stats.peer_traffic), self.new_link());
                 let ended = tokio::select! {
                     ended = self.take(&stream, link) => ended,
                     // The process may go on in another incarnation, which has a connection of its own.

@@ -39,7 +39,7 @@ impl Driver {
     }
 
     async fn feed_by(&self, stream: Detached) -> io::Result<()> {
-        let stream = Arc::new(Stream::new(stream.attach()?));
+        let stream = Arc::new(Stream::new(stream.attach()?).counted_in(&self.node.stats.peer_traffic));
         let mut input = Vec::new();
         let greeted = tokio::time::timeout(GREETING_LIMIT, self.greet(&stream, &mut input)).await;
         let link = self.shipper.open(greeted??);

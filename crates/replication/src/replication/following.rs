@@ -70,7 +70,7 @@ pub(super) async fn follow(
     pace: Rc<Pace>,
     stream: Detached,
 ) -> io::Result<()> {
-    let stream = Stream::new(stream.attach()?);
+    let stream = Stream::new(stream.attach()?).counted_in(&node.stats.peer_traffic);
     let mut this = Follower::new(node, pace);
     let (mut input, mut since_yield) = (Vec::new(), 0);
     let (mut ack_timer, mut is_ack_delayed) = (pin!(tokio::time::sleep(ACK_DELAY)), false);

@@ -246,7 +246,7 @@ impl Driver {
             if let Some(address) = address {
                 let attempt = self.bus.connect(link.to.node, &address, Purpose::Replication);
                 if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_LIMIT, attempt).await {
-                    let stream = Arc::new(Stream::new(stream));
+                    let stream = Arc::new(Stream::new(stream).counted_in(&self.node.stats.peer_traffic));
                     let source = Source::new(Arc::clone(&self.node), link.to, std::mem::take(&mut stale));
                     let ended = tokio::select! {
                         ended = self.send(&link, &stream, source, Vec::new()) => ended,

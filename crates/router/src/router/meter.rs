@@ -42,6 +42,12 @@ pub(super) struct Meter {
     pub(super) replica_reads: u64,
     /// Commands since [`Router::publish_stats`], each with its duration in nanoseconds.
     tracked: Vec<(&'static str, u64)>,
+    /// When the input that is being run has arrived.
+    arrival: u64,
+    /// The requests whose replies leave at the end of this turn: their arrival time, and how many share it.
+    answered: Vec<(u64, u32)>,
+    /// Response times since [`Router::publish_stats`]: nanoseconds, and how many requests took them.
+    response_times: Vec<(u64, u32)>,
 }
 
 impl Meter {
@@ -59,6 +65,9 @@ impl Meter {
             replica_reads: 0,
             sampler: Sampler::new(seed),
             tracked: Vec::new(),
+            arrival: 0,
+            answered: Vec::new(),
+            response_times: Vec::new(),
         }
     }
 
@@ -101,6 +110,44 @@ impl Router {
     /// Counts bytes that were sent to clients.
     pub fn count_sent(&mut self, bytes: u64) {
         self.meter.bytes_out += bytes;
+    }
+
+    /// Sets the time at which the input of the next session has arrived, by [`crate::env::Clock::boot`].
+    #[inline]
+    pub fn set_arrival(&mut self, arrival: u64) {
+        self.meter.arrival = arrival;
+    }
+
+    /// When the input that is being run has arrived.
+    #[inline]
+    pub(crate) fn arrival(&self) -> u64 {
+        self.meter.arrival
+    }
+
+    /// Notes that the replies to `count` requests with this arrival time are ready to be sent.
+    #[inline]
+    pub(crate) fn note_answered(&mut self, arrival: u64, count: u32) {
+        match self.meter.answered.last_mut() {
+            Some((last, sum)) if *last == arrival => *sum = sum.saturating_add(count),
+            _ => self.meter.answered.push((arrival, count)),
+        }
+        if self.meter.answered.len() >= TRACKED_LIMIT {
+            self.measure_responses();
+        }
+    }
+
+    /// Ends the response time of the answered requests. Call it when their replies have been sent.
+    pub fn measure_responses(&mut self) {
+        let Meter { answered, response_times, .. } = &mut self.meter;
+        if answered.is_empty() {
+            return;
+        }
+        let now = self.node.clock.boot();
+        response_times
+            .extend(answered.drain(..).map(|(arrival, count)| (now.saturating_sub(arrival), count)));
+        if response_times.len() >= TRACKED_LIMIT {
+            self.node.stats.response_times.record(response_times.drain(..));
+        }
     }
 
     /// Restarts the stopwatch with the threshold that the settings and `MONITOR` need.
@@ -183,6 +230,9 @@ impl Router {
         ];
         for (counter, count) in counters.into_iter().filter(|(_, count)| *count > 0) {
             counter.add(count);
+        }
+        if !meter.response_times.is_empty() {
+            stats.response_times.record(meter.response_times.drain(..));
         }
         if !meter.tracked.is_empty() {
             self.node.latency.count(meter.tracked.drain(..));

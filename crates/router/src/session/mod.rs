@@ -20,6 +20,7 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod time_slice;
+mod timing;
 mod transaction;
 mod waiting;
 mod window;
@@ -34,6 +35,7 @@ use self::{
     order::Backlog,
     subscriptions::{Barriers, may_follow_barrier},
     time_slice::TimeSlice,
+    timing::Unanswered,
     transaction::Transactions,
 };
 pub use self::{
@@ -137,6 +139,8 @@ pub struct Session {
     allowed_by: usize,
     /// Reads in a row that could not use a copy, because they would have overtaken an earlier request.
     blocked_reads: u16,
+    /// `None` while all its requests are answered.
+    unanswered: Option<Box<Unanswered>>,
 }
 
 impl Session {
@@ -168,6 +172,7 @@ impl Session {
             told: None,
             allowed_by: 0,
             blocked_reads: 0,
+            unanswered: None,
         };
         session.speak();
         session
@@ -176,7 +181,7 @@ impl Session {
     /// Takes what the client sent, from the first byte that was not used yet, and runs the commands in it. Returns how
     /// many bytes were used; the rest must be given again with more behind it.
     pub fn receive(&mut self, input: &[u8], router: &mut Router) -> usize {
-        let mut used = 0;
+        let (mut used, mut commands) = (0, 0);
         self.wanted = 0;
         // A pipeline that goes on in a new time slice is still one batch of replies.
         if !std::mem::take(&mut self.rests) {
@@ -214,6 +219,7 @@ impl Session {
                     let may_be_short = may_be_short.get_or_insert_with(|| self.may_be_short(router));
                     if *may_be_short && self.take_short_path(&seen, &mut run, router) {
                         used += seen.len;
+                        commands += 1;
                         continue;
                     }
                     if let Some(run) = run.take() {
@@ -230,6 +236,7 @@ impl Session {
             };
             let Some(len) = len else { break };
             used += len;
+            commands += 1;
             may_be_short = None;
         }
         if let Some(run) = run {
@@ -248,6 +255,7 @@ impl Session {
             self.tell_last();
         }
         self.has_more = used < input.len();
+        self.time_requests(commands, router);
         used
     }
 
@@ -464,6 +472,7 @@ impl Session {
             router.note_error(Some(command), &error);
         }
         self.output.set_gathered(router.gathered(self.key));
+        self.time_replies(router);
         self.review_barriers();
         if self.blocked_on == Some(reply_slot) {
             self.blocked_on = None;

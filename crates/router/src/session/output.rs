@@ -220,6 +220,12 @@ impl Output {
         ReplySlot(self.first + self.slot_count() as u64)
     }
 
+    /// Whether all reply slots before this one are filled.
+    #[inline]
+    pub(super) fn is_filled_before(&self, reply_slot: ReplySlot) -> bool {
+        self.first >= reply_slot.0
+    }
+
     /// The number of reply slots from the first one that is not filled on.
     #[inline]
     fn slot_count(&self) -> usize {

@@ -125,6 +125,7 @@ impl Session {
         self.backlog.note_reply();
         self.writes.note(&reply.written);
         self.output.fill_with_copy(reply.reply_slot, reply.bytes);
+        self.time_replies(router);
     }
 
     /// Runs a command, if this node can do so at once.

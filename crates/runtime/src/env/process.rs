@@ -26,6 +26,16 @@ pub struct Process {
     pub cpu_user: f64,
 }
 
+/// Seconds of CPU time that this process has used; 0 in a simulation, which must be repeatable.
+pub fn cpu_seconds() -> f64 {
+    #[cfg(feature = "simulation")]
+    if super::sim::is_running() {
+        return 0.0;
+    }
+    let (user, system) = os::process_cpu();
+    user + system
+}
+
 impl Process {
     /// Asks the system. Takes some tenths of a millisecond.
     pub fn now() -> Self {

@@ -6,6 +6,7 @@ use super::{
     facts::Facts,
     metrics::{Metric, PREFIX, Read},
 };
+use crate::telemetry::response_times::{BOUNDS_MICROS, Histogram};
 
 /// The format's media type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -26,9 +27,22 @@ pub fn text(metrics: &[Metric], facts: &Facts) -> String {
             Read::Process(_, read) => samples.maybe(read(facts)),
             Read::Node(_, read) => samples.maybe(facts.node.as_ref().map(read)),
             Read::Labelled(_, _, read) => read(facts, &mut samples),
+            Read::Histogram(read) => {
+                facts.node.iter().for_each(|facts| histogram(&mut out, name, &read(&facts.node.stats)));
+            }
         }
     }
     out
+}
+
+fn histogram(out: &mut String, name: &str, histogram: &Histogram) {
+    let bounds = BOUNDS_MICROS.iter().map(|micros| (*micros as f64 / 1e6).to_string());
+    let mut total = 0;
+    for (bound, count) in bounds.chain(["+Inf".into()]).zip(histogram.counts) {
+        total += count;
+        line(out, format_args!("{PREFIX}{name}_bucket{{le=\"{bound}\"}} {total}"));
+    }
+    line(out, format_args!("{PREFIX}{name}_sum {}\n{PREFIX}{name}_count {total}", histogram.seconds));
 }
 
 /// Takes the samples of one metric.

@@ -16,7 +16,10 @@ use crate::{
     control::{degradation::Cause, report::certificate_left, status},
     runtime::loops::Loop,
     store::Policy,
-    telemetry::stats::{Counter, Stats},
+    telemetry::{
+        response_times::Histogram,
+        stats::{Counter, Stats},
+    },
 };
 
 /// What all names begin with.
@@ -42,6 +45,8 @@ pub enum Read {
     Node(Kind, fn(&NodeFacts) -> f64),
     /// Several numbers, told apart by these labels.
     Labelled(Kind, &'static [&'static str], fn(&Facts, &mut Samples<'_>)),
+    /// The distribution of a duration.
+    Histogram(fn(&Stats) -> Histogram),
 }
 
 /// How a value can change.
@@ -51,6 +56,8 @@ pub enum Kind {
     Counter,
     /// It goes up and down.
     Gauge,
+    /// Counters for buckets of values, with the sum and the count of the values.
+    Histogram,
 }
 
 impl fmt::Display for Kind {
@@ -58,6 +65,7 @@ impl fmt::Display for Kind {
         f.write_str(match self {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
         })
     }
 }
@@ -67,6 +75,7 @@ impl Metric {
     pub fn kind(&self) -> Kind {
         match self.read {
             Read::Count(_) => Kind::Counter,
+            Read::Histogram(_) => Kind::Histogram,
             Read::Process(kind, _) | Read::Node(kind, _) | Read::Labelled(kind, ..) => kind,
         }
     }
@@ -75,7 +84,7 @@ impl Metric {
     pub fn labels(&self) -> &'static [&'static str] {
         match self.read {
             Read::Labelled(_, labels, _) => labels,
-            Read::Count(_) | Read::Process(..) | Read::Node(..) => &[],
+            Read::Count(_) | Read::Process(..) | Read::Node(..) | Read::Histogram(_) => &[],
         }
     }
 }
@@ -194,6 +203,12 @@ pub const METRICS: &[Metric] = &[
         help: "Commands from this node's clients, on whichever node they ran.",
         read: Read::Node(Kind::Counter, |facts| facts.node.tallies.calls() as f64),
     },
+    Metric {
+        name: "server_response_seconds",
+        help: "Time from a client's request to its reply, including forwarding and waiting. Blocking commands that wait \
+               are not counted.",
+        read: Read::Histogram(|stats| stats.response_times.histogram()),
+    },
     count("server_errors_total", "Error replies to clients of this node.", |stats| &stats.errors),
     count("keyspace_hits_total", "Reads that found their key.", |stats| &stats.hits),
     count("keyspace_misses_total", "Reads that did not find their key.", |stats| &stats.misses),
@@ -278,6 +293,12 @@ pub const METRICS: &[Metric] = &[
         "Requests that were forwarded to the node that owns their keys.",
         |stats| &stats.forwarded,
     ),
+    count("peers_received_bytes_total", "Bytes of forwarding and replication from other nodes.", |stats| {
+        &stats.peer_traffic.received
+    }),
+    count("peers_sent_bytes_total", "Bytes of forwarding and replication to other nodes.", |stats| {
+        &stats.peer_traffic.sent
+    }),
     count("routing_served_requests_total", "Requests of other nodes' clients that were run here.", |stats| {
         &stats.served_for_peers
     }),

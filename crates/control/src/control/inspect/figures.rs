@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::{Answers, Missing};
 use crate::{
     control::Control,
+    env::process,
     node::Node,
     runtime::lock::lock,
-    telemetry::history::{Activity, Gauges, Reading},
+    telemetry::history::{Activity, Counters, Gauges, Reading, Resources},
 };
 
 /// The figures of all nodes.
@@ -115,15 +116,23 @@ impl Control {
 
 fn read(node: &Node) -> Reading {
     let stats = &node.stats;
+    let activity = Activity {
+        requests: node.tallies.calls(),
+        forwarded: stats.forwarded.get(),
+        hits: stats.hits.get(),
+        misses: stats.misses.get(),
+        evictions: stats.evicted.get(),
+        expiries: stats.expired.get(),
+    };
+    let resources = Resources {
+        cpu_micros: (process::cpu_seconds() * 1e6).round() as u64,
+        client_in: stats.bytes_in.get(),
+        client_out: stats.bytes_out.get(),
+        peer_in: stats.peer_traffic.received.get(),
+        peer_out: stats.peer_traffic.sent.get(),
+    };
     Reading {
-        counts: Activity {
-            requests: node.tallies.calls(),
-            forwarded: stats.forwarded.get(),
-            hits: stats.hits.get(),
-            misses: stats.misses.get(),
-            evictions: stats.evicted.get(),
-            expiries: stats.expired.get(),
-        },
+        counts: Counters { activity, resources, errors: node.tallies.errors() },
         gauges: Gauges {
             used_bytes: node.memory.used(&node.store),
             limit_bytes: node.memory.allowance().expected_limit(node.config.load().maxmemory),
@@ -131,6 +140,7 @@ fn read(node: &Node) -> Reading {
             lag_bytes: lag_of_peers(node).into_values().max().unwrap_or(0),
         },
         durations: node.load.durations.take(),
+        responses: stats.response_times.take_recent(),
     }
 }
 

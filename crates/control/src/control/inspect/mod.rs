@@ -4,6 +4,7 @@
 //! the quorum is lost. They have a connection pool of their own, and never take a connection from Raft. Topics and answers
 //! are JSON, so later releases can add to both.
 
+mod archiving;
 pub mod clients;
 pub mod figures;
 pub mod series;
@@ -19,7 +20,7 @@ use super::{
     Control, report,
     transport::{Ask, Told},
 };
-use crate::runtime::{lock::lock, tasks};
+use crate::runtime::tasks;
 
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,6 +35,10 @@ pub enum Topic {
     Figures,
     /// The points of its [history](crate::telemetry::history) after this time.
     History(u64),
+    /// The archived points after this time, of nodes that are dead or removed.
+    Departed(u64),
+    /// Its own and its archived points, as far as they were added since this time on its clock.
+    Archive(u64),
     /// Its [report].
     Report,
     /// Its newest [slow commands](slow_commands).
@@ -127,10 +132,9 @@ impl Control {
     async fn answer(self: Arc<Self>, topic: Topic) -> Result<String, String> {
         let work = move || match topic {
             Topic::Figures => to_json(&self.figures()),
-            Topic::History(since_ms) => {
-                let points = lock(&self.history).since(since_ms);
-                to_json(&points)
-            }
+            Topic::History(since_ms) => to_json(&self.own_history(since_ms)),
+            Topic::Departed(since_ms) => to_json(&self.departed_histories(since_ms)),
+            Topic::Archive(since_ms) => to_json(&self.archive_update(since_ms)),
             Topic::Report => report::json(&self.node, &self.beats, self.usage()),
             Topic::SlowCommands => to_json(&slow_commands::of_node(&self.node)),
             Topic::Clients => to_json(&clients::of_node(&self.node)),

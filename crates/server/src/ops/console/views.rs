@@ -23,6 +23,7 @@ use crate::{
         summary::Summary,
     },
     runtime::ticks,
+    telemetry::archive::Histories,
 };
 
 /// How often, and at which interval, a request that waits for a change looks for one.
@@ -156,9 +157,19 @@ pub(super) async fn history(call: Arc<Call>) -> Result<Answer, Failure> {
     let only = call.parameter("node")?.map(find).transpose()?;
     let console = Arc::clone(&call.console);
     let _permit = console.histories.acquire().await;
-    let answers = call.backend.control.inspect(Topic::History(since_ms), only).await;
+    let control = &call.backend.control;
+    let (answers, archives) = tokio::join!(
+        control.inspect(Topic::History(since_ms), only),
+        control.inspect(Topic::Departed(since_ms), None)
+    );
     call.respond(move |call| {
-        Ok(Timeline::new(answers.parse(), since_ms, call.watched.node.clock.wall_ms(), by_node))
+        // Nodes of earlier releases keep no archive, so a node that gives none is not reported as missing.
+        let mut departed: Vec<Histories> =
+            archives.parse().0.into_iter().map(|(_, archive)| archive).collect();
+        if let Some(only) = only.map(|id| id.to_string()) {
+            departed.iter_mut().for_each(|archive| archive.retain(|id, _| *id == only));
+        }
+        Ok(Timeline::new(answers.parse(), departed, since_ms, call.watched.node.clock.wall_ms(), by_node))
     })
     .await
 }
