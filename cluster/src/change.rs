@@ -17,6 +17,7 @@ use crate::{
     generation::{Generation, Recoveries},
     ids::{ClusterId, Epoch, Member, NodeId, Offset, SLOTS, ShardId, Version},
     load::Pins,
+    loss::{Cause, OutOfSync},
     topology::{
         Directives, EPOCHS_REMEMBERED, NextRule, Node, NodeInfo, NodeState, Settings, Shard, SlotRule,
         Topology,
@@ -113,6 +114,18 @@ pub enum Change {
     AcceptLoss,
     /// These shards are pinned from now on, and no others.
     Pin(Pins),
+    /// Like [`Change::Shards`], for steps by which the shards lose acknowledged writes. One entry has both, so no failure of
+    /// the leader can leave the loss unrecorded.
+    LossyShards(Vec<ShardChange>, Cause),
+    /// A node has noticed that shards have lost acknowledged writes.
+    Loss {
+        /// Why.
+        cause: Cause,
+        /// The shards, sorted.
+        shards: Vec<ShardId>,
+    },
+    /// An operator has seen the losses up to the event with this number.
+    AcknowledgeLoss(u64),
 }
 
 impl Change {
@@ -125,6 +138,7 @@ impl Change {
             Self::Note { .. } | Self::EditDirectives(_) => 3,
             Self::Raise(format) => *format,
             Self::Pin(_) => codec::LOAD,
+            Self::LossyShards(..) | Self::Loss { .. } | Self::AcknowledgeLoss(_) => codec::LOSSES,
             Self::Recover { .. } => codec::CAPACITY,
             Self::SetDurability(_) | Self::AcceptLoss => codec::DURABILITY,
             Self::Shards(steps) if steps.iter().any(|change| change.step == Step::AwaitConsent) => {
@@ -317,6 +331,7 @@ impl Topology {
             default_limit: DefaultLimit::default(),
             recoveries: Recoveries::default(),
             pins: Pins::new(),
+            out_of_sync: OutOfSync::default(),
             format: codec::FORMAT,
         }
     }
@@ -371,7 +386,7 @@ impl Topology {
                 self.nodes.get_mut(node).ok_or(Refused::Unknown)?.draining = *draining;
             }
             Change::Remove(node) => self.remove(node, version)?,
-            Change::Shards(changes) => {
+            Change::Shards(changes) | Change::LossyShards(changes, _) => {
                 for change in changes {
                     if let Err(why) = self.step(change, version) {
                         refused.push((change.shard, why));
@@ -429,9 +444,10 @@ impl Topology {
             Change::SetDurability(edit) => self.settings.durability.edit(*edit),
             Change::AcceptLoss => self.accept_loss(version)?,
             Change::Pin(pins) => self.pins.clone_from(pins),
+            Change::AcknowledgeLoss(number) => self.events.acknowledge(*number),
             // Whoever applies changes in the order of the log adds events, for this and for the others, and goes by the
             // format of each.
-            Change::Note { .. } | Change::Raise(_) => {}
+            Change::Note { .. } | Change::Loss { .. } | Change::Raise(_) => {}
         }
         self.version = version;
         Ok(Outcome { version, refused })

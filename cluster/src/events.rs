@@ -10,11 +10,13 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
     change::{Change, DirectiveEdit, ShardChange, Step, Verdict},
+    codec::{self, Since},
     durability::Durability,
-    ids::{Member, NodeId},
+    ids::{Member, NodeId, ShardId},
     topology::{Directives, NodeInfo, NodeState, Topology},
 };
 
@@ -38,6 +40,9 @@ pub struct Events {
     /// Those that are kept, oldest first. Shared, since a topology is copied for every change.
     #[serde(with = "shared")]
     kept: Arc<VecDeque<Event>>,
+    /// The number of the event up to which an operator has acknowledged [losses](crate::loss).
+    #[serde(with = "Since::<{ codec::LOSSES }>")]
+    acknowledged: u64,
 }
 
 /// Something that happened.
@@ -53,6 +58,19 @@ pub struct Event {
     pub node: Option<NodeId>,
     /// What happened: a sentence without a full stop, of at most [`TEXT_LIMIT`] bytes, in one line.
     pub text: String,
+    /// Of a [loss](crate::loss): the shards, if they are known.
+    #[serde(with = "Since::<{ codec::LOSSES }>")]
+    pub shards: Vec<ShardId>,
+    /// Of a loss: the time from which on writes may be lost, in Unix milliseconds, if older ones are known to be kept.
+    #[serde(with = "Since::<{ codec::LOSSES }>")]
+    pub since_ms: Option<u64>,
+}
+
+impl Event {
+    /// An event that has no number yet.
+    pub(crate) fn new(wall_ms: u64, kind: Kind, node: Option<NodeId>, text: String) -> Self {
+        Self { number: 0, wall_ms, kind, node, text, shards: Vec::new(), since_ms: None }
+    }
 }
 
 /// Kinds of events. New ones go to the end: the order is that of the numbers on disk.
@@ -72,7 +90,7 @@ pub enum Kind {
     Lost,
     /// Shards have a new primary because the old one was lost.
     Failover,
-    /// Shards have lost their last complete copy.
+    /// Shards have [lost](crate::loss) acknowledged writes.
     DataLost,
     /// A node is being drained, or not any more.
     Draining,
@@ -149,6 +167,24 @@ impl Events {
         self.kept.iter().skip_while(move |event| event.number <= number)
     }
 
+    /// When a node was last declared dead or has stopped, if an event tells it. `None` stands for any node.
+    pub fn last_end(&self, node: Option<NodeId>) -> Option<u64> {
+        let is_end = |event: &&Event| {
+            matches!(event.kind, Kind::Lost | Kind::Stopped) && (node.is_none() || event.node == node)
+        };
+        self.kept.iter().rev().find(is_end).map(|event| event.wall_ms)
+    }
+
+    /// The events after the last acknowledged loss.
+    pub(crate) fn unacknowledged(&self) -> impl Iterator<Item = &Event> {
+        self.after(self.acknowledged)
+    }
+
+    /// Acknowledges the losses up to the event with this number.
+    pub(crate) fn acknowledge(&mut self, number: u64) {
+        self.acknowledged = self.acknowledged.max(number.min(self.count));
+    }
+
     /// Adds an event, and forgets the oldest of its kind if there are too many. The event gets its number here.
     pub(crate) fn add(&mut self, mut event: Event) {
         self.count += 1;
@@ -190,7 +226,7 @@ pub(crate) fn events_of(
     wall_ms: u64,
     tell_directives: TellDirectives,
 ) -> Vec<Event> {
-    let event = |kind, node, text| Event { number: 0, wall_ms, kind, node, text };
+    let event = |kind, node, text| Event::new(wall_ms, kind, node, text);
     let about = |kind, node: NodeId, text: &str| {
         let known = if before.nodes.contains_key(&node) { before } else { after };
         vec![event(kind, Some(node), format!("{} {text}", name(known, &node)))]
@@ -233,8 +269,12 @@ pub(crate) fn events_of(
             "was recovered by an operator: all other nodes are declared dead and fenced",
         ),
         Change::Remove(node) => about(Kind::Removed, *node, "was removed from the cluster"),
-        Change::Shards(steps) => {
+        Change::Shards(steps) | Change::LossyShards(steps, _) => {
             let mut events = failovers(before, after, steps, wall_ms);
+            if let Change::LossyShards(_, cause) = change {
+                let changed = after.shards().filter(|(_, shard)| shard.changed == after.version);
+                events.push(cause.event(before, changed.map(|(id, _)| id).collect(), wall_ms));
+            }
             let waiting = after.awaiting_consent();
             if waiting > before.awaiting_consent() {
                 let text = format!(
@@ -292,6 +332,10 @@ pub(crate) fn events_of(
             let text = format!("an operator has accepted that {shards} shards lose acknowledged writes");
             vec![event(Kind::DataLost, None, text)]
         }
+        Change::Loss { cause, shards } => vec![cause.event(before, shards.clone(), wall_ms)],
+        Change::AcknowledgeLoss(_) => {
+            vec![event(Kind::Note, None, "an operator has acknowledged the loss of data".into())]
+        }
         Change::Announce { default_limit: Some(limit), .. } => {
             let text = format!("maxmemory is now {limit} on every node that has no limit of its own");
             vec![event(Kind::Settings, None, text)]
@@ -307,8 +351,14 @@ pub(crate) fn events_of(
     }
 }
 
+/// A time as in the log: `2026-01-31T23:59:59Z`.
+pub fn utc(unix_ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1_000) as i64).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| unix_ms.to_string())
+}
+
 /// A node as people know it: its host and client port.
-fn name(topology: &Topology, node: &NodeId) -> String {
+pub(crate) fn name(topology: &Topology, node: &NodeId) -> String {
     match topology.nodes.get(node) {
         Some(known) => address(&known.info),
         None => format!("the removed node {node:?}"),
@@ -365,7 +415,10 @@ fn failovers(before: &Topology, after: &Topology, steps: &[ShardChange], wall_ms
             // Whoever loses a shard becomes the last of those that are to hold copies, and is not in sync.
             let last =
                 old.replicas.last().filter(|node| old.in_sync.iter().all(|member| member.node != **node));
-            let is_whole = !in_sync.is_empty() || before.is_sync() && old.eligible.contains(&to.node);
+            // In newer formats, the controller judges whether data is lost, and the loss has an event of its own.
+            let is_whole = before.supports(codec::LOSSES)
+                || !in_sync.is_empty()
+                || before.is_sync() && old.eligible.contains(&to.node);
             *moves.entry((last.copied(), is_whole)).or_default().entry(to.node).or_default() += 1;
         }
     }
@@ -390,17 +443,15 @@ fn failovers(before: &Topology, after: &Topology, steps: &[ShardChange], wall_ms
                 ),
             ),
         };
-        Event { number: 0, wall_ms, kind, node: from, text }
+        Event::new(wall_ms, kind, from, text)
     };
     moves.into_iter().map(tell).collect()
 }
 
 /// How long ago a node was lost, if an event tells it.
 fn since_lost(before: &Topology, node: NodeId, wall_ms: u64) -> String {
-    let is_loss =
-        |event: &&Event| event.node == Some(node) && matches!(event.kind, Kind::Lost | Kind::Stopped);
-    match before.events.kept.iter().rev().find(is_loss) {
-        Some(event) => format!(" {} ms after it was lost", wall_ms.saturating_sub(event.wall_ms)),
+    match before.events.last_end(Some(node)) {
+        Some(lost_ms) => format!(" {} ms after it was lost", wall_ms.saturating_sub(lost_ms)),
         None => String::new(),
     }
 }
@@ -418,7 +469,8 @@ mod tests {
     use super::*;
     use crate::{
         change::tests::info,
-        ids::{ClusterId, Offset, ShardId},
+        ids::{ClusterId, Offset},
+        loss::Cause,
         topology::Settings,
     };
 
@@ -448,6 +500,7 @@ mod tests {
             for event in events_of(&before, &self.topology, &change, self.now, names) {
                 self.topology.events.add(event);
             }
+            self.topology.track_out_of_sync(self.now);
             let new = self.topology.events.after(before.events.newest());
             new.map(|event| format!("{}: {}", event.kind.name(), event.text)).collect()
         }
@@ -513,8 +566,30 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_lags_behind_costs_the_last_writes() {
+    fn a_loss_names_the_shards_whose_steps_were_taken_and_when_the_replica_fell_behind() {
         let mut told = Told::with_replicas();
+        told.now = 62_200;
+        told.steps(|_| Step::LeaveInSync(node(2, 1).member()));
+        told.now = 600_000;
+        told.of(dead(3));
+        told.of(dead(1));
+        let (to, version) = (node(2, 1).member(), told.topology.version);
+        let steps =
+            [(0, version), (1, version), (2, crate::Version(0)), (3, version)].map(|(shard, based_on)| {
+                let step = Step::Promote { to, at: Offset(0), in_sync: Vec::new() };
+                ShardChange { shard: ShardId(shard), based_on, step }
+            });
+        assert_eq!(
+            told.of(Change::LossyShards(steps.into(), Cause::StaleReplica(to.node)))[1],
+            "data-lost: 3 shards went back to an out-of-sync replica on b:2: writes since about 1970-01-01T00:01:00Z may \
+             be lost (shards 0-1, 3)"
+        );
+    }
+
+    #[test]
+    fn in_an_older_format_a_copy_that_lags_behind_costs_the_last_writes() {
+        let mut told = Told::with_replicas();
+        told.topology.format = codec::SERVED;
         told.steps(|_| Step::LeaveInSync(node(2, 1).member()));
         told.of(dead(3));
         told.of(dead(1));
@@ -565,5 +640,20 @@ mod tests {
         assert_eq!(kept[1].number, 2 * KEPT_OF_A_KIND as u64 + 2);
         assert_eq!(kept.last().unwrap().text, format!("  {}", "ü".repeat(TEXT_LIMIT / 2 - 1)));
         assert_eq!(told.topology.events.after(told.topology.events.newest()).count(), 0);
+    }
+
+    #[test]
+    fn times_are_those_of_the_calendar() {
+        for (seconds, text) in [
+            (0, "1970-01-01T00:00:00Z"),
+            (951_782_399, "2000-02-28T23:59:59Z"),
+            (951_782_400, "2000-02-29T00:00:00Z"),
+            (1_767_225_599, "2025-12-31T23:59:59Z"),
+            (1_772_323_200, "2026-03-01T00:00:00Z"),
+            (4_107_542_400, "2100-03-01T00:00:00Z"),
+        ] {
+            assert_eq!(utc(seconds * 1_000), text);
+        }
+        assert_eq!(utc(u64::MAX), u64::MAX.to_string(), "no calendar has it");
     }
 }

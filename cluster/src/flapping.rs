@@ -106,7 +106,7 @@ mod tests {
     /// Lets the node go away by an event of this kind and return. Returns its quiet time in seconds.
     fn restart(topology: &mut Topology, kind: Kind, at_ms: u64) -> usize {
         for (kind, wall_ms) in [(kind, at_ms), (Kind::Returned, at_ms + 100)] {
-            topology.events.add(Event { number: 0, wall_ms, kind, node: Some(NODE), text: String::new() });
+            topology.events.add(Event::new(wall_ms, kind, Some(NODE), String::new()));
         }
         (0..100).filter(|seconds| held_back(topology, at_ms + 100 + seconds * 1_000).contains(&NODE)).count()
     }

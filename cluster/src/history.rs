@@ -21,6 +21,11 @@ impl Shard {
         self.shared_prefix(epoch, offset) == Some(offset)
     }
 
+    /// Whether the current history certainly lacks a part of the log of `epoch` up to `offset`.
+    pub fn has_discarded(&self, epoch: Epoch, offset: Offset) -> bool {
+        self.shared_prefix(epoch, offset).is_some_and(|prefix| prefix < offset)
+    }
+
     /// Drops the epochs that a copy with the log of `epoch` up to `offset` does not descend from.
     pub(crate) fn rewind_to(&mut self, epoch: Epoch, offset: Offset) {
         match self.shared_prefix(epoch, offset) {

@@ -5,6 +5,7 @@
 //!
 //! - [`ids`]: the terms, as types.
 //! - [`topology`]: the value that is agreed on; [`change`]: how it changes; [`events`]: what that means to people.
+//! - [`loss`]: the record of lost data.
 //! - [`ring`]: which nodes a shard prefers; [`placement`]: where its copies shall be, by bounded loads (`balance`);
 //!   [`planner`]: the steps that lead there, as far as there is [`room`];
 //!   [`capacity`]: the memory limits from which each node's share follows; [`flapping`]: nodes that keep failing.
@@ -36,6 +37,7 @@ pub mod ids;
 mod invariants;
 pub mod lease;
 pub mod load;
+pub mod loss;
 pub mod placement;
 pub mod planner;
 pub mod refusals;

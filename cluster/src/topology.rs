@@ -16,6 +16,7 @@ use crate::{
     generation::Recoveries,
     ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version},
     load::Pins,
+    loss::OutOfSync,
 };
 
 /// How many beginnings of epochs a shard remembers. A copy from before the oldest one is made afresh.
@@ -52,6 +53,9 @@ pub struct Topology {
     /// The shards whose placement is fixed because of their load.
     #[serde(with = "Since::<{ codec::LOAD }>")]
     pub pins: Pins,
+    /// Since when nodes have had replicas that are out of sync.
+    #[serde(with = "Since::<{ codec::LOSSES }>")]
+    pub out_of_sync: OutOfSync,
     /// The newest [format](crate::codec) that the cluster uses: every node reads it. A topology is written in this format,
     /// which is how it is kept.
     #[serde(skip, default = "codec::in_use")]

@@ -4,7 +4,7 @@ use std::{thread::sleep, time::Duration};
 
 use clap::Subcommand;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-use ringfort_cluster::council::Blocked;
+use ringfort_cluster::{council::Blocked, events::utc};
 
 use super::{
     client::{Client, Login},
@@ -13,7 +13,7 @@ use super::{
     usage,
 };
 use crate::{
-    control::status::{NodeStatus, Status},
+    control::status::{DataLoss, NodeStatus, Status},
     log::escape,
 };
 
@@ -92,6 +92,8 @@ enum Action {
     },
     /// In sync mode: serves the shards that have lost all their in-sync copies again, from older data or empty
     AcceptLoss,
+    /// Confirms that you have seen the reported loss of data, so that the cluster counts as healthy again
+    AcknowledgeLoss,
 }
 
 pub(super) fn run(args: &Args) -> Result<(), String> {
@@ -139,6 +141,15 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
                 args.json,
                 "The shards are served again. `ringfort cluster events` shows which data they use.",
             )
+        }
+        Action::AcknowledgeLoss => {
+            let status = status(&mut client)?;
+            let Some(last) = status.losses.last() else {
+                check_majority(&status)?;
+                return done(&mut client, login, args.json, "There is no loss to acknowledge.");
+            };
+            client.call(&["RINGFORT", "ACKNOWLEDGE-LOSS", &last.number.to_string()])?;
+            done(&mut client, login, args.json, &format!("{}The loss is acknowledged.", losses(&status)))
         }
         Action::Recover { dry_run: true } => {
             let loss = loss::ask(&mut client)?;
@@ -269,13 +280,14 @@ fn print(client: &mut Client, login: Login<'_>, json: bool) -> Result<Status, St
 /// The status as tables of at most 100 columns.
 fn table(status: &Status, figures: &[usage::Figures]) -> String {
     let mut text = format!(
-        "cluster {}  version {}  {} shards: {} without primary, {} short of copies, {} moves left\n\n",
+        "cluster {}  version {}  {} shards: {} without primary, {} short of copies, {} moves left\nreplication mode: {}\n\n",
         &status.cluster[..8],
         status.version,
         status.shards,
         status.shards_without_primary,
         status.shards_short_of_copies,
         status.moves_left,
+        escape::line(&status.replication_mode),
     );
     if status.shards_awaiting_consent > 0 {
         text.push_str(&format!(
@@ -303,7 +315,7 @@ fn table(status: &Status, figures: &[usage::Figures]) -> String {
             "{:<10}{:<24}{:<9}{:>11}  {:<8}{:>8}{:>9}{:>9}{:>10}\n",
             &node.id[..8],
             shorten(&node.address, 23),
-            node.state,
+            if node.unreachable && node.state != "dead" { "down" } else { &node.state },
             node.incarnation,
             council,
             node.primary_of,
@@ -324,7 +336,18 @@ fn table(status: &Status, figures: &[usage::Figures]) -> String {
     for degradation in &status.degraded {
         text.push_str(&format!("degraded: {}\n", escape::line(&degradation.text)));
     }
+    if !status.losses.is_empty() {
+        let hint = "This is shown for a day, or until you run `ringfort cluster acknowledge-loss`.";
+        text.push_str(&format!("\n{}{hint}\n", losses(status)));
+    }
     text
+}
+
+/// A line for each unacknowledged loss of data.
+fn losses(status: &Status) -> String {
+    let line =
+        |loss: &DataLoss| format!("data was lost at {}: {}\n", utc(loss.time_ms), escape::line(&loss.text));
+    status.losses.iter().map(line).collect()
 }
 
 pub(super) fn shorten(text: &str, most: usize) -> String {
@@ -362,6 +385,8 @@ mod tests {
             in_sync: 16_384,
             lag: u64::MAX / 1_000_000_000,
             awaited_for: 0,
+            unreachable: false,
+            dead_for_ms: None,
         };
         Status {
             cluster: "cd".repeat(20),
@@ -379,6 +404,7 @@ mod tests {
             mixed: false,
             upgrade_blocked: None,
             degraded: Vec::new(),
+            losses: Vec::new(),
             nodes: vec![node],
         }
     }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use ringfort_cluster::events::utc;
 
 use super::{
     client::{Client, Login},
@@ -93,30 +93,4 @@ fn print(events: &[ToldEvent], json: bool) -> io::Result<()> {
         writeln!(out, "{}", escape::line(&line))?;
     }
     out.flush()
-}
-
-/// A time as in the log: `2026-01-31T23:59:59Z`.
-pub(super) fn utc(unix_ms: u64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1_000) as i64).ok();
-    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| unix_ms.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_those_of_the_calendar() {
-        for (seconds, text) in [
-            (0, "1970-01-01T00:00:00Z"),
-            (951_782_399, "2000-02-28T23:59:59Z"),
-            (951_782_400, "2000-02-29T00:00:00Z"),
-            (1_767_225_599, "2025-12-31T23:59:59Z"),
-            (1_772_323_200, "2026-03-01T00:00:00Z"),
-            (4_107_542_400, "2100-03-01T00:00:00Z"),
-        ] {
-            assert_eq!(utc(seconds * 1_000), text);
-        }
-        assert_eq!(utc(u64::MAX), u64::MAX.to_string(), "no calendar has it");
-    }
 }

@@ -1,6 +1,8 @@
 //! The report of `ringfort cluster recover` on the data that is gone.
 
-use super::{client::Client, events::utc};
+use ringfort_cluster::events::utc;
+
+use super::client::Client;
 use crate::control::loss::Loss;
 
 /// Asks the node what a recovery would lose.

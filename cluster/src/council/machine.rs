@@ -84,6 +84,7 @@ impl Machine {
                 for event in events_of(&before, &next, change, *wall_ms, self.tell_directives) {
                     next.events.add(event);
                 }
+                next.track_out_of_sync(*wall_ms);
             }
             self.published.publish(next);
         }

@@ -137,7 +137,7 @@ impl Council {
             return Err(NotHere::Failed(Refused::Unfit.into()));
         }
         let _claim = match &change {
-            Change::Shards(steps) if self.is_leader() => {
+            Change::Shards(steps) | Change::LossyShards(steps, _) if self.is_leader() => {
                 Some(self.writing.claim(steps).ok_or(NotHere::Failed(ProposeError::Busy))?)
             }
             _ => None,

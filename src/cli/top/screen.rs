@@ -7,12 +7,12 @@ use ratatui::{
     text::{Line, Span},
     widgets::{Block, Borders, Cell, Paragraph, Row, Table, Widget, Wrap},
 };
+use ringfort_cluster::events::utc;
 
 use super::{Update, source::Snapshot};
 use crate::{
     cli::{
         cluster::shorten,
-        events::utc,
         load::{name, size},
     },
     commands::load::{Prefix, Prefixes},
@@ -119,11 +119,12 @@ impl Screen {
         let hit_ratio =
             if hits + misses > 0.0 { format!("{:.1} %", 100.0 * hits / (hits + misses)) } else { "-".into() };
         Line::from(format!(
-            "{:.0} requests/s   hit ratio {hit_ratio}   keys {:.0}   memory {}   clients {:.0}",
+            "{:.0} requests/s   hit ratio {hit_ratio}   keys {:.0}   memory {}   clients {:.0}   replication {}",
             sum(|node| node.requests_per_second.into()),
             sum(|node| node.keys as f64),
             size(sum(|node| node.used_bytes as f64) as u64),
             sum(|node| node.clients as f64),
+            escape::line(&self.snapshot.status.replication_mode),
         ))
     }
 
@@ -145,7 +146,7 @@ impl Screen {
         let row = |node: &&NodeStatus| {
             let cells = self.node_cells(node);
             let row = Row::new(shown.iter().map(|index| cells[*index].clone()));
-            if node.state == "dead" { row.red() } else { row }
+            if node.is_down() { row.red() } else { row }
         };
         let title = format!("Nodes ({})", nodes.len());
         let columns: Vec<_> = shown.iter().map(|index| columns[*index]).collect();
@@ -154,7 +155,7 @@ impl Screen {
 
     fn node_cells(&self, node: &NodeStatus) -> [String; 8] {
         let role = match node.state.as_str() {
-            "dead" => "down",
+            _ if node.is_down() => "down",
             "alive" if self.snapshot.status.leader.as_ref() == Some(&node.id) => "leader",
             "alive" if node.votes => "voter",
             "alive" => "learner",

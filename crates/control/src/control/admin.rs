@@ -53,6 +53,8 @@ pub enum Admin {
     Recover,
     /// The shards that wait in `sync` mode are to go on without some acknowledged writes.
     AcceptLoss,
+    /// The losses of data up to the event with this number, or all of them, are no longer to be shown.
+    AcknowledgeLoss(Option<u64>),
 }
 
 impl Admin {
@@ -79,9 +81,16 @@ impl Admin {
             "loss" => Ok(Self::Loss),
             "recover" => Ok(Self::Recover),
             "accept-loss" => Ok(Self::AcceptLoss),
+            "acknowledge-loss" => match text(2).ok().map(|number| number.parse()).transpose() {
+                Ok(number) => Ok(Self::AcknowledgeLoss(number)),
+                Err(_) => {
+                    Err(CommandError::other("ERR RINGFORT ACKNOWLEDGE-LOSS takes the number of an event"))
+                }
+            },
             _ => Err(CommandError::other(
                 "ERR RINGFORT takes STATUS, REPORT, FIGURES, EVENTS [number], NOTE text, DRAIN node, UNDRAIN node, REMOVE node, REBALANCE, \
-                 PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], PREFIXES [count], LOSS, RECOVER or ACCEPT-LOSS",
+                 PLAN, HOTKEYS [count], BIGKEYS [count [cursor]], PREFIXES [count], LOSS, RECOVER, ACCEPT-LOSS or \
+                 ACKNOWLEDGE-LOSS [number]",
             )),
         }
     }
@@ -125,6 +134,7 @@ impl Control {
             Admin::Loss => self.loss().await,
             Admin::Recover => self.recover().await,
             Admin::AcceptLoss => self.ask(Change::AcceptLoss).await,
+            Admin::AcknowledgeLoss(number) => self.acknowledge_loss(number).await,
         }
     }
 

@@ -10,10 +10,11 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, Epoch, Member, NodeId, NodeState, ShardChange, ShardId, Step, Topology, Version,
+    Change, Epoch, Member, NodeId, NodeState, ShardChange, ShardId, Step, Topology, Version, codec,
     council::Council,
     events::Kind,
     flapping, handover,
+    loss::Cause,
     placement::{Placement, place},
     planner::{Limits, next_steps_within, progress},
     room::Room,
@@ -31,6 +32,15 @@ const URGENT_REPAIR_AFTER_MS: u32 = 1_000;
 /// The version of the topology, the nodes that were given up, when the memory of the nodes was surveyed, and the nodes
 /// that get no primaries because they keep failing.
 type Basis = (Version, BTreeSet<NodeId>, u64, BTreeSet<NodeId>);
+
+/// Steps that give shards a primary.
+#[derive(Default)]
+pub(super) struct Promotions {
+    /// The steps, by why they lose acknowledged writes; `None` for those that lose none.
+    pub(super) steps: BTreeMap<Option<Cause>, Vec<ShardChange>>,
+    /// The shards that are loaded from a snapshot once they have a primary.
+    pub(super) loading: BTreeSet<ShardId>,
+}
 
 /// The conductor of one node; it works while the node leads.
 pub struct Conductor {
@@ -51,15 +61,12 @@ pub struct Conductor {
     survey: Survey,
     /// Whether the last planning left copies to be made.
     copies_left: bool,
-    /// Shards that are to be loaded from a snapshot as soon as they have a primary.
-    pub(super) loading: BTreeSet<ShardId>,
 }
 
 impl Conductor {
     /// A conductor that has not seen anything yet.
     pub fn new(node: Arc<Node>, council: Arc<Council>, calls: Calls) -> Self {
-        let (dead_since, orphaned_since, restoring, settled, survey, copies_left, loading) =
-            Default::default();
+        let (dead_since, orphaned_since, restoring, settled, survey, copies_left) = Default::default();
         Self {
             node,
             council,
@@ -71,7 +78,6 @@ impl Conductor {
             settled,
             survey,
             copies_left,
-            loading,
         }
     }
 
@@ -91,11 +97,7 @@ impl Conductor {
         }
         let now = self.node.clock.boot();
         let promotions = self.promotions(&topology, now).await;
-        let anew = promotions.iter().filter(|change| matches!(change.step, Step::StartEmpty { .. }));
-        let (loaded, empty): (Vec<ShardId>, Vec<ShardId>) =
-            anew.map(|change| change.shard).partition(|shard| self.loading.contains(shard));
-        if self.propose(promotions).await {
-            self.note_beginnings(loaded.len(), empty.len());
+        if self.promote(&topology, promotions).await {
             return true;
         }
         self.note_deaths(&topology, now);
@@ -122,28 +124,48 @@ impl Conductor {
         if self.copies_left {
             self.survey.renew(&self.node, &self.calls, &topology, now);
         }
-        self.propose(steps).await
+        !self.propose(&steps, Change::Shards).await.is_empty()
     }
 
-    /// Has the events tell of shards that no node had in memory any more.
-    fn note_beginnings(&self, loaded: usize, empty: usize) {
-        let note = |kind, text| events::note(&self.council, kind, None, text);
+    /// Proposes promotions, and records what they lose. Returns whether that has changed the topology.
+    async fn promote(&self, topology: &Topology, Promotions { steps, loading }: Promotions) -> bool {
+        let mut promoted = Vec::new();
+        for (cause, steps) in steps {
+            promoted.extend(match cause {
+                None => self.propose(&steps, Change::Shards).await,
+                Some(cause) if topology.supports(codec::LOSSES) => {
+                    self.propose(&steps, |steps| Change::LossyShards(steps, cause)).await
+                }
+                Some(cause) => {
+                    let changed = self.propose(&steps, Change::Shards).await;
+                    self.node.losses.report(cause, changed.iter().copied());
+                    changed
+                }
+            });
+        }
+        let loaded = promoted.iter().filter(|shard| loading.contains(shard)).count();
         if loaded > 0 {
-            note(
-                Kind::Snapshot,
-                format!("no copy of {loaded} shards was left in memory; they are loaded from a snapshot"),
-            );
+            let text =
+                format!("no copy of {loaded} shards was left in memory; they are loaded from a snapshot");
+            events::note(&self.council, Kind::Snapshot, None, text);
         }
-        if empty > 0 {
-            note(Kind::DataLost, format!("no copy of {empty} shards was left; they have started empty"));
-        }
+        !promoted.is_empty()
     }
 
-    async fn propose(&self, steps: Vec<ShardChange>) -> bool {
-        let mut changed = false;
+    /// Proposes steps in batches. Returns the shards that are known to have changed.
+    async fn propose(
+        &self,
+        steps: &[ShardChange],
+        change: impl Fn(Vec<ShardChange>) -> Change,
+    ) -> Vec<ShardId> {
+        let mut changed = Vec::new();
         for batch in steps.chunks(STEPS_AT_ONCE) {
-            match self.council.propose(Change::Shards(batch.to_vec())).await {
-                Ok(outcome) => changed |= outcome.refused.len() < batch.len(),
+            match self.council.propose(change(batch.to_vec())).await {
+                Ok(outcome) => {
+                    let is_taken =
+                        |shard: &ShardId| outcome.refused.iter().all(|(refused, _)| refused != shard);
+                    changed.extend(batch.iter().map(|step| step.shard).filter(is_taken));
+                }
                 Err(error) => {
                     tracing::debug!(%error, "shard changes were not committed; they will be planned again")
                 }

@@ -50,6 +50,12 @@ pub struct ToldEvent {
     pub node: Option<String>,
     /// What happened: a sentence without a full stop.
     pub text: String,
+    /// Of a loss of data: the shards, if they are known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<u16>,
+    /// Of a loss of data: the time from which on writes may be lost, if older ones are known to be kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
 }
 
 impl From<&Event> for ToldEvent {
@@ -60,6 +66,8 @@ impl From<&Event> for ToldEvent {
             kind: event.kind.name().into(),
             node: event.node.map(|node| node.to_string()),
             text: event.text.clone(),
+            shards: event.shards.iter().map(|shard| shard.0).collect(),
+            since_ms: event.since_ms,
         }
     }
 }

@@ -22,6 +22,7 @@ mod handover;
 pub mod inspect;
 mod links;
 pub mod loss;
+mod lost_data;
 pub mod majority;
 mod names;
 mod promotion;
@@ -218,6 +219,7 @@ async fn start_serving(control: Arc<Control>) {
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
     tasks::control("dropped copies", Arc::clone(&control).report_dropped_copies());
+    tasks::control("losses", Arc::clone(&control).record_losses());
     tasks::control("majority", Arc::clone(&control).watch_majority());
     tasks::control("reachability", Arc::clone(&control).watch_reachability());
     tasks::control("links", Arc::clone(&control).watch_links());
@@ -267,6 +269,7 @@ impl Control {
 
     fn adopt(&self, topology: &Arc<Topology>) {
         configure::adopt_settings(&self.node, topology);
+        lost_data::find_discarded_writes(&self.node, topology);
         *lock(&self.late) = roles::adopt(&self.node, topology);
         events::log(&self.node, topology);
         self.node.topology.store(Arc::clone(topology));

@@ -16,7 +16,7 @@ use ringfort_cluster::{
 };
 
 use super::{
-    conductor::Conductor,
+    conductor::{Conductor, Promotions},
     restoring::Restoring,
     transport::{self, Ask},
 };
@@ -78,7 +78,7 @@ impl Candidate {
 
 impl Conductor {
     /// New primaries for shards that have none.
-    pub(super) async fn promotions(&mut self, topology: &Topology, now: u64) -> Vec<ShardChange> {
+    pub(super) async fn promotions(&mut self, topology: &Topology, now: u64) -> Promotions {
         let orphans: Vec<(ShardId, &Shard)> =
             topology.shards().filter(|(_, shard)| shard.primary.is_none()).collect();
         self.orphaned_since.retain(|id, _| orphans.iter().any(|(orphan, _)| orphan == id));
@@ -87,7 +87,7 @@ impl Conductor {
         });
         if orphans.is_empty() {
             self.restoring = Restoring::default();
-            return Vec::new();
+            return Promotions::default();
         }
         let told = self.ask_holders(topology, &orphans).await;
         let wanted = place(topology, &BTreeSet::new());

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use ringfort_cluster::NodeInfo;
+use ringfort_cluster::{NodeInfo, Shard, Topology, loss::Cause};
 
 use super::{Control, loss};
 use crate::{env::names, runtime::ticks};
@@ -82,7 +82,11 @@ impl Control {
                 living.join(", ")
             ));
         }
+        let cut_off_ns =
+            self.node.majority.lost_since().map_or(0, |since| self.node.clock.boot().saturating_sub(since));
+        let time_ms = self.node.clock.wall_ms().saturating_sub(cut_off_ns / 1_000_000);
         self.council.recover().await.map_err(|error| error.to_string())?;
+        self.report_promoted_replicas(&topology, time_ms);
         tracing::warn!(
             "this node continues alone: an operator has declared the other nodes permanently lost"
         );
@@ -94,6 +98,17 @@ impl Control {
         match tokio::time::timeout(LEASE_LIMIT, has_lease).await {
             Ok(()) => Ok("OK".into()),
             Err(_) => Err("this node is now the only voter, but has no lease yet: see its log".into()),
+        }
+    }
+
+    /// Reports a loss in the shards of which this node was an in-sync replica when it lost its quorum at `time_ms`. The
+    /// controller sees an ordinary failover there, although their primaries may have gone on writing without this node.
+    fn report_promoted_replicas(&self, before: &Topology, time_ms: u64) {
+        let me = self.node.member();
+        let is_replica = |(_, shard): &(_, &Shard)| shard.primary != Some(me) && shard.is_in_sync(me);
+        if !before.is_sync() {
+            let shards = before.shards().filter(is_replica).map(|(id, _)| id);
+            self.node.losses.report(Cause::Recovery { time_ms }, shards);
         }
     }
 }

@@ -33,6 +33,9 @@ pub struct Report {
     pub most_clients: Option<usize>,
     /// Whether clients of other machines may do everything without a password.
     pub is_open: bool,
+    /// Whether it has no save points. False if the node is too old to report that.
+    #[serde(default)]
+    pub never_saves: bool,
     /// Whether the cluster's secret before the present one counts, too.
     #[serde(default)]
     pub has_old_secret: bool,
@@ -67,6 +70,7 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         maxclients: settings.maxclients,
         most_clients: node.config.most_clients(),
         is_open: !settings.protected_mode && anybody.is_on && anybody.needs_no_password,
+        never_saves: settings.save.is_empty(),
         has_old_secret: !settings.cluster_secret_old.is_empty(),
         certificate: certificate_left(node),
         skews_ms: beats.skews().into_iter().map(|(node, skew)| (node.to_string(), skew)).collect(),

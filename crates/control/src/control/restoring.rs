@@ -14,9 +14,14 @@ use ringfort_cluster::{
     Council, Epoch, LossConsent, Member, NodeId, Offset, Shard, ShardChange, ShardId, Step, Topology,
     events::Kind,
     handover::{receivers, stays},
+    loss::Cause,
 };
 
-use super::{conductor::Conductor, events, saving, transport::Calls};
+use super::{
+    conductor::{Conductor, Promotions},
+    events, saving,
+    transport::Calls,
+};
 use crate::{
     dump::manifest::{self, Manifest, Position},
     node::Node,
@@ -157,6 +162,15 @@ fn has_saved_last(topology: &Topology, node: NodeId) -> bool {
     last.is_some_and(|event| event.kind == Kind::Snapshot)
 }
 
+/// The node that a step promotes, if its copy may lack more than an in-sync replica does. A copy that was in sync when the
+/// primary was lost does not, even under a new incarnation: that includes a primary that was only paused.
+fn stale_replica(topology: &Topology, shard: &Shard, step: &Step) -> Option<NodeId> {
+    let Step::PromoteCopy { to, epoch, at, in_sync } = step else { return None };
+    let was_in_sync = shard.is_in_sync(*to) || shard.eligible.contains(&to.node);
+    let is_current = shard.contains(*epoch, *at) && (topology.is_sync() || *at >= shard.began_at());
+    (in_sync.is_empty() && !(was_in_sync && is_current)).then_some(to.node)
+}
+
 /// A node's address for clients.
 fn address(topology: &Topology, node: &NodeId) -> String {
     let address = topology.nodes.get(node).map(|node| &node.info.address);
@@ -176,7 +190,7 @@ impl Conductor {
         copy: impl Fn(ShardId, &Member) -> Option<(Epoch, Offset)>,
         heir: impl Fn(ShardId) -> Option<Member>,
         now: u64,
-    ) -> Vec<ShardChange> {
+    ) -> Promotions {
         let waited = |since: u64| Duration::from_nanos(now.saturating_sub(since));
         let orphan =
             |(id, _, since): &(ShardId, &Shard, u64)| Orphan { id: *id, copy: None, waited: waited(*since) };
@@ -207,20 +221,18 @@ impl Conductor {
         }
         // A clean failover waits for no disk. The other shards follow in the next turn.
         if !steps.is_empty() || orphans.is_empty() {
-            return steps;
+            return Promotions { steps: [(None, steps)].into(), ..Promotions::default() };
         }
         self.restoring.configure(&self.node, topology);
         self.restoring.ask(&self.node, &self.calls, topology, &orphans).await;
         self.restoring.report(&self.council, topology, &orphans);
-        let (mut loads, mut empty) = (Loads::new(), 0);
+        let (mut loads, mut empty, mut by_cause) = (Loads::new(), 0, BTreeMap::<_, Vec<_>>::new());
         for Orphan { id, copy, waited } in orphans {
             let shard = topology.shard(id);
             let source = self.restoring.source(topology, id, copy.as_ref().map(|copy| copy.0), waited);
+            let cause = self.restoring.loss(topology, id, &source, copy.as_ref());
             let step = match source {
-                _ if copy.is_none()
-                    && topology.forbids_loss(shard)
-                    && self.restoring.loses_writes(&source, id, shard) =>
-                {
+                _ if copy.is_none() && topology.forbids_loss(shard) && cause.is_some() => {
                     (shard.loss_consent == LossConsent::NotNeeded).then_some(Step::AwaitConsent)
                 }
                 Source::Node { on, snapshot } => {
@@ -234,16 +246,23 @@ impl Conductor {
                     Some(Step::StartEmpty { on })
                 }),
             };
-            steps.extend(step.map(|step| ShardChange { shard: id, based_on: topology.version, step }));
+            if let Some(step) = step {
+                let cause = cause.filter(|_| step != Step::AwaitConsent);
+                by_cause.entry(cause).or_default().push(ShardChange {
+                    shard: id,
+                    based_on: topology.version,
+                    step,
+                });
+            }
         }
         if empty > 0 {
             tracing::warn!(shards = empty, "no copy of these shards is left; they start empty");
         }
-        self.loading = loads.values().flatten().map(|(shard, _)| *shard).collect();
+        let loading = loads.values().flatten().map(|(shard, _)| *shard).collect();
         // A node must know what it is to load before it becomes the primary.
         let waiting = self.restoring.prepare(&self.node, &self.calls, topology, loads).await;
-        steps.retain(|change| !waiting.contains(&change.shard));
-        steps
+        by_cause.values_mut().for_each(|steps| steps.retain(|change| !waiting.contains(&change.shard)));
+        Promotions { steps: by_cause, loading }
     }
 }
 
@@ -348,22 +367,29 @@ impl Restoring {
         awaited.map_or(best, Source::Away)
     }
 
-    /// Whether a shard without a copy in memory may lose acknowledged writes if it starts from `source`. A snapshot has all
-    /// of them if it is as new as the one that the last primary saved at its stop.
-    fn loses_writes(&self, source: &Source, id: ShardId, shard: &Shard) -> bool {
-        match source {
-            Source::Node { snapshot, .. } => {
-                let saved = manifest::newest_first(self.manifests.values(), id.0);
-                let chosen =
-                    saved.iter().find(|saved| saved.0.id == *snapshot).and_then(|saved| saved.2.position);
-                let finals = saved.iter().filter(|saved| saved.2.is_final);
-                !finals
-                    .filter_map(|saved| saved.2.position)
-                    .any(|end| end.epoch == shard.epoch && Some(end) <= chosen)
+    /// Why a shard may lose acknowledged writes if it starts from `source`, or else from its `copy` in memory. Data that is as
+    /// new as the snapshot which the last primary saved at its stop has all of them.
+    fn loss(
+        &self,
+        topology: &Topology,
+        id: ShardId,
+        source: &Source,
+        copy: Option<&(Position, Step)>,
+    ) -> Option<Cause> {
+        let (shard, saved) = (topology.shard(id), manifest::newest_first(self.manifests.values(), id.0));
+        let (position, cause) = match (source, copy) {
+            (Source::Away(_), _) => return None,
+            (Source::Node { snapshot, .. }, _) => {
+                let (manifest, _, section) = saved.iter().find(|saved| saved.0.id == *snapshot)?;
+                (section.position, Cause::OldSnapshot { time_ms: manifest.time })
             }
-            Source::Away(_) => false,
-            Source::Nothing => true,
-        }
+            (Source::Nothing, Some((position, step))) => {
+                (Some(*position), Cause::StaleReplica(stale_replica(topology, shard, step)?))
+            }
+            (Source::Nothing, None) => return Some(Cause::NoCopy),
+        };
+        let mut ends = saved.iter().filter(|saved| saved.2.is_final).filter_map(|saved| saved.2.position);
+        (!ends.any(|end| end.epoch == shard.epoch && Some(end) <= position)).then_some(cause)
     }
 
     /// Logs for how many shards each absent node is needed, and adds an event for a node whose time is up.
@@ -509,6 +535,20 @@ mod tests {
         restoring.note(late, vec![own(&manifest("1", &[(2, 0)]), 2)]);
         let saved = Source::Node { on: late, snapshot: "1".into() };
         assert_eq!(restoring.source(&topology, ShardId(0), None, waited), saved);
+    }
+
+    #[test]
+    fn a_promoted_copy_is_a_loss_unless_it_was_in_sync_when_the_primary_was_lost() {
+        let mut topology = topology();
+        let (primary, other) = (info(1).member(), info(2).member());
+        topology.apply(&Change::End { member: primary, by: Verdict::Itself }).unwrap();
+        let stale = |to, in_sync| {
+            let step = Step::PromoteCopy { to, epoch: Epoch(1), at: Offset(5), in_sync };
+            stale_replica(&topology, topology.shard(ShardId(0)), &step)
+        };
+        assert_eq!(stale(primary, Vec::new()), None);
+        assert_eq!(stale(other, Vec::new()), Some(other.node));
+        assert_eq!(stale(other, vec![info(3).member()]), None, "it is ahead of an in-sync replica");
     }
 
     #[test]

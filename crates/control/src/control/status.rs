@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use ringfort_cluster::{NodeState, Topology, council::Council, placement::place, planner::progress};
 
 use super::{degradation, restoring};
-pub use crate::node::status::{NodeStatus, Status};
-use crate::{log::escape, node::Node};
+pub use crate::node::status::{DataLoss, NodeStatus, Status};
+use crate::{
+    log::escape,
+    node::{Node, conditions::Condition},
+};
 
 /// The cluster as this node sees it, as JSON.
 pub fn json(node: &Node, council: &Council) -> String {
@@ -20,6 +23,8 @@ pub fn of_topology(node: &Node, council: &Council, topology: &Topology) -> Statu
     let configuration = council.configuration();
     let wanted = place(topology, &BTreeSet::new());
     let awaited = restoring::awaited(node, topology);
+    let (lost, conditions, wall_ms) =
+        (node.majority.lost_since(), node.conditions.current(), node.clock.wall_ms());
     let nodes = topology.nodes.values().map(|known| {
         let info = &known.info;
         let member = info.member();
@@ -27,11 +32,15 @@ pub fn of_topology(node: &Node, council: &Council, topology: &Topology) -> Statu
             topology.shards.iter().filter(|shard| is(shard)).count()
         };
         let replica = |shard: &ringfort_cluster::Shard| shard.replicas.contains(&info.id);
+        let died_ms =
+            (known.state == NodeState::Dead).then(|| topology.events.last_end(Some(info.id))).flatten();
         NodeStatus {
             id: info.id.to_string(),
             address: format!("{}:{}", info.address.host, info.address.client_port),
             tls_port: info.address.tls_port,
             state: state(known).into(),
+            unreachable: lost.is_some() && conditions.contains(&Condition::TcpUnreachable(info.id)),
+            dead_for_ms: died_ms.map(|died_ms| wall_ms.saturating_sub(died_ms)),
             incarnation: info.incarnation.0,
             zone: info.zone.clone(),
             weight: info.weight,
@@ -44,7 +53,6 @@ pub fn of_topology(node: &Node, council: &Council, topology: &Topology) -> Statu
         }
     });
     let progress = progress(topology, &wanted);
-    let lost = node.majority.lost_since();
     Status {
         cluster: topology.cluster.to_string(),
         version: topology.version.0,
@@ -62,6 +70,7 @@ pub fn of_topology(node: &Node, council: &Council, topology: &Topology) -> Statu
         mixed: !topology.supports(ringfort_cluster::codec::FORMAT),
         upgrade_blocked: node.format_block().map(|blocked| blocked.to_string()),
         degraded: degradation::of_cluster(node, topology),
+        losses: topology.open_losses(wall_ms).map(DataLoss::from).collect(),
         nodes: nodes.collect(),
     }
 }

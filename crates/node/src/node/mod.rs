@@ -34,6 +34,7 @@ pub mod allocator;
 pub mod allowance;
 pub mod conditions;
 pub mod hot_copies;
+pub mod losses;
 pub mod memory;
 mod overhead;
 pub mod pressure;
@@ -71,6 +72,8 @@ pub struct Node {
     pub format_blockers: std::sync::Mutex<Vec<Blocker>>,
     /// Faults that it works around.
     pub conditions: conditions::Conditions,
+    /// Losses of data that it has noticed.
+    pub losses: losses::Losses,
     /// Its settings.
     pub config: Config,
     /// The users of the cluster.

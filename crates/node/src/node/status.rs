@@ -1,5 +1,6 @@
 //! The reply to `RINGFORT STATUS`, which nodes write and the command line and the import read.
 
+use ringfort_cluster::Event;
 use serde::{Deserialize, Serialize};
 
 /// How the cluster is.
@@ -43,6 +44,9 @@ pub struct Status {
     /// Faults that nodes observe, the most severe first.
     #[serde(default)]
     pub degraded: Vec<Degradation>,
+    /// The losses of data in the last day that no operator has acknowledged, oldest first.
+    #[serde(default)]
+    pub losses: Vec<DataLoss>,
     /// The nodes, by id.
     pub nodes: Vec<NodeStatus>,
 }
@@ -59,6 +63,12 @@ pub struct NodeStatus {
     pub tls_port: u16,
     /// `alive`, `dead`, `draining` or `leaving`.
     pub state: String,
+    /// Whether the node that answers has no quorum and cannot reach this one. Without a quorum, `state` cannot change.
+    #[serde(default)]
+    pub unreachable: bool,
+    /// For how many milliseconds it has been dead, if it is and an event tells since when.
+    #[serde(default)]
+    pub dead_for_ms: Option<u64>,
     /// Its incarnation.
     pub incarnation: u64,
     /// Its failure domain; empty: its own.
@@ -81,6 +91,11 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Whether it is dead or unreachable.
+    pub fn is_down(&self) -> bool {
+        self.state == "dead" || self.unreachable
+    }
+
     /// Host and port for a client, by whether it speaks TLS.
     pub fn address_for(&self, tls: bool) -> String {
         match self.address.rsplit_once(':') {
@@ -94,6 +109,33 @@ impl Status {
     /// Host and client port of the node that answers.
     pub fn asked_address(&self) -> &str {
         self.nodes.iter().find(|node| node.id == self.asked).map_or(&self.asked, |node| &node.address)
+    }
+}
+
+/// A loss of acknowledged writes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DataLoss {
+    /// The number of its event.
+    pub number: u64,
+    /// When it was recorded, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The shards; empty if only the text tells of them.
+    pub shards: Vec<u16>,
+    /// The time from which on writes may be lost, in Unix milliseconds, if older ones are known to be kept.
+    pub since_ms: Option<u64>,
+    /// A sentence without a full stop.
+    pub text: String,
+}
+
+impl From<&Event> for DataLoss {
+    fn from(event: &Event) -> Self {
+        Self {
+            number: event.number,
+            time_ms: event.wall_ms,
+            shards: event.shards.iter().map(|shard| shard.0).collect(),
+            since_ms: event.since_ms,
+            text: event.text.clone(),
+        }
     }
 }
 

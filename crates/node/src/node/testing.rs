@@ -56,6 +56,7 @@ pub fn node_with_catalog(catalog: &'static Catalog, settings: crate::config::Set
         majority: Default::default(),
         format_blockers: Default::default(),
         conditions: Default::default(),
+        losses: Default::default(),
         users: Users::new(
             catalog,
             Sources { requirepass: settings.requirepass.clone(), ..Sources::default() },
@@ -118,6 +119,8 @@ pub fn healthy_status() -> Status {
             replica_of: 85,
             in_sync: 85,
             awaited_for: 0,
+            unreachable: false,
+            dead_for_ms: None,
             lag: 0,
         })
         .into();
@@ -137,6 +140,7 @@ pub fn healthy_status() -> Status {
         mixed: false,
         upgrade_blocked: None,
         degraded: Vec::new(),
+        losses: Vec::new(),
         nodes,
     }
 }

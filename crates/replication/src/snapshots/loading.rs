@@ -5,7 +5,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use ringfort_cluster::{Epoch, Offset};
+use ringfort_cluster::{Epoch, Offset, loss::Cause};
 
 use super::{TRANSACTIONS, is_reserved};
 use crate::{
@@ -96,6 +96,7 @@ fn fill(node: &Node, load: Load) -> Shard {
                 tracing::warn!(shard = %id, elsewhere, without_room, unknown,
                     "skipped keys of a snapshot: their slot has changed, there was no memory for them, or their \
                      type or database is not supported");
+                node.losses.report(Cause::SkippedKeys(node.id), [id]);
             }
         }
         Err(why) => {
@@ -103,6 +104,7 @@ fn fill(node: &Node, load: Load) -> Shard {
             shard.core.transactions = None;
             tracing::error!(shard = %id, file = %from.file.display(), offset = from.section.offset, why,
                 "a shard could not be loaded from a snapshot; it starts empty");
+            node.losses.report(Cause::DamagedSnapshot(node.id), [id]);
         }
     }
     shard.core.log.restart(LOG_START);

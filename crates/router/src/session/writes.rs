@@ -4,6 +4,7 @@ use ringfort_cluster::{Epoch, Offset, ShardId, Topology};
 
 use crate::{
     commands::wait::{WritePosition, is_lost},
+    node::Node,
     router::{LogPositions, Router, WatermarkSet},
 };
 
@@ -23,6 +24,9 @@ const PERIOD: u8 = 64;
 
 /// Takes the place of a lost write that WAIT has reported, until the connection writes to the shard again.
 const REPORTED: (Epoch, Offset) = (Epoch(0), Offset(0));
+
+/// The offset of epochs that were merged because of [`EPOCHS_LIMIT`]. No history contains it.
+const MERGED: Offset = Offset(u64::MAX);
 
 /// Whether WAIT must answer 0 for a write that has no position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,6 +131,7 @@ impl Writes {
     /// Gives memory back if the connection has stopped writing. Call it about once a second, and
     /// [`Router::raise_watermarks`] after all connections.
     pub fn sweep(&mut self, router: &mut Router) {
+        self.report_discarded(router.node());
         self.age = (self.age + 1) % PERIOD;
         if self.age == 0 {
             self.refresh(&router.node().topology.load());
@@ -145,6 +150,20 @@ impl Writes {
             self.sorted.shrink_to_fit();
         }
         self.sweeps = (self.sweeps + 1) % PERIOD;
+    }
+
+    /// Reports the writes that a recent failover has discarded. If the primary has crashed, no other trace of them is left.
+    fn report_discarded(&self, node: &Node) {
+        if !node.losses.is_searching(node.clock.coarse()) {
+            return;
+        }
+        let topology = node.topology.load();
+        for &(id, epoch, offset) in self.sorted.iter().chain(&self.recent) {
+            let shard = topology.shards.get(usize::from(id.0));
+            if offset != MERGED && shard.is_some_and(|shard| shard.has_discarded(epoch, offset)) {
+                node.losses.report_discarded(id, epoch, None);
+            }
+        }
     }
 
     /// Brings all that is remembered into `sorted`.
@@ -224,7 +243,7 @@ impl Writes {
         let end = self.sorted.partition_point(|known| known.0 <= shard);
         if end - first > EPOCHS_LIMIT {
             self.sorted.remove(first);
-            self.sorted[first].2 = Offset(u64::MAX);
+            self.sorted[first].2 = MERGED;
         }
     }
 }

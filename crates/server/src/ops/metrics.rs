@@ -456,6 +456,11 @@ pub const METRICS: &[Metric] = &[
         "Shards with fewer in-sync replicas than min-replicas-to-write.",
         |facts| facts.topology.refusing_writes() as f64,
     ),
+    gauge(
+        "topology_unacknowledged_losses",
+        "Losses of acknowledged writes in the last day that no operator has acknowledged.",
+        |facts| facts.topology.open_losses(facts.node.clock.wall_ms()).count() as f64,
+    ),
     gauge("topology_sync_mode", "1 if replication-mode is sync.", |facts| {
         f64::from(facts.topology.is_sync())
     }),

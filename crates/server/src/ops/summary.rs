@@ -1,5 +1,8 @@
 //! The health of the cluster in one sentence.
 
+use std::collections::BTreeSet;
+
+use ringfort_cluster::events::utc;
 use serde::Serialize;
 
 use crate::control::{inspect::figures::Figures, status::Status};
@@ -21,7 +24,7 @@ pub enum Level {
 pub struct Summary {
     /// How urgent it is.
     pub level: Level,
-    /// One sentence.
+    /// One sentence, and one more for a loss of data.
     pub text: String,
 }
 
@@ -31,6 +34,13 @@ impl From<&Status> for Summary {
             .map(|text| (Level::Critical, text))
             .or_else(|| Some((Level::Warning, warning(status)?)))
             .unwrap_or_else(|| (Level::Ok, healthy(status)));
+        let (level, text) =
+            match (level, extent_of_loss(status).map(|extent| format!("Data was lost {extent}"))) {
+                (_, None) => (level, text),
+                (Level::Critical, Some(loss)) => (level, format!("{text}. {loss}")),
+                (Level::Warning, Some(loss)) => (level, format!("{loss}. {text}")),
+                (Level::Ok, Some(loss)) => (Level::Warning, loss),
+            };
         Self { level, text: text + "." }
     }
 }
@@ -48,6 +58,16 @@ impl Summary {
             text: format!("{writes} refused for lack of memory in the last five minutes."),
         })
     }
+}
+
+/// In how many shards, and when last, data was lost without an acknowledgement since.
+pub fn extent_of_loss(status: &Status) -> Option<String> {
+    let time = utc(status.losses.last()?.time_ms);
+    let shards: BTreeSet<&u16> = status.losses.iter().flat_map(|loss| &loss.shards).collect();
+    Some(match shards.len() {
+        0 => format!("at {time}"),
+        lost => format!("in {lost} of {} shards at {time}", status.shards),
+    })
 }
 
 fn outage(status: &Status) -> Option<String> {
@@ -109,7 +129,28 @@ fn healthy(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::healthy_status;
+    use crate::{control::status::DataLoss, node::testing::healthy_status};
+
+    #[test]
+    fn a_loss_is_told_beside_any_other_fault() {
+        let mut status = healthy_status();
+        let loss = |shards: &[u16]| DataLoss {
+            number: 1,
+            time_ms: 0,
+            shards: shards.into(),
+            since_ms: None,
+            text: String::new(),
+        };
+        status.losses = vec![loss(&[1, 2]), loss(&[2, 3])];
+        let lost = "Data was lost in 3 of 256 shards at 1970-01-01T00:00:00Z.";
+        let summary = Summary::from(&status);
+        assert_eq!((summary.level, summary.text.as_str()), (Level::Warning, lost));
+        status.nodes[1].state = "dead".into();
+        assert!(Summary::from(&status).text.starts_with(&format!("{lost} b:6379 is down")));
+        status.shards_without_primary = 1;
+        let summary = Summary::from(&status);
+        assert!(summary.level == Level::Critical && summary.text.ends_with(lost), "{summary:?}");
+    }
 
     #[test]
     fn the_most_urgent_fact_is_told() {

@@ -375,6 +375,7 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
         majority: Default::default(),
         format_blockers: Default::default(),
         conditions: Default::default(),
+        losses: Default::default(),
         users: Users::new(
             catalog(),
             Sources { given, requirepass: settings.requirepass.clone(), ..Sources::default() },

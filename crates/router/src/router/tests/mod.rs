@@ -156,6 +156,7 @@ impl Cluster {
                 majority: Default::default(),
                 format_blockers: Default::default(),
                 conditions: Default::default(),
+                losses: Default::default(),
                 users: Users::new(crate::commands::access::catalog(), Default::default()),
                 denials: Default::default(),
                 config: Config::new(settings),

@@ -144,11 +144,10 @@ pub(super) fn unequal_zones(cluster: &Cluster) -> Option<Finding> {
         ),
         why: "The copies of each key are kept in different zones, so the cluster is full when its small zones are. Give \
               all zones the same memory: add a node to the smallest one, or raise maxmemory there",
-        mend: vec![format!(
-            "ringfort server --zone {} --join {} # on a machine in the smallest zone",
-            if is_plain { smallest } else { "ZONE" },
-            cluster.status.asked_address()
-        )],
+        mend: cluster.add_node(
+            &format!("--zone {} ", if is_plain { smallest } else { "ZONE" }),
+            "on a machine in the smallest zone",
+        ),
     })
 }
 

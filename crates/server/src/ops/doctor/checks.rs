@@ -1,6 +1,9 @@
 //! What can be wrong with a cluster: each check is a function that returns a finding or none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use ringfort_cluster::council::Blocked;
 use serde::Serialize;
@@ -28,6 +31,9 @@ const CLIENTS: usize = 10_000;
 
 /// Seconds before a certificate expires at which it should be replaced: two weeks.
 const RENEWAL: u64 = 14 * 86_400;
+
+/// How long a node must have been dead before its removal is suggested, in milliseconds. A removal cannot be undone.
+const GONE_FOR_GOOD_MS: u64 = 3_600_000;
 
 /// Ends an upgrade that was begun.
 const RESTART: &str =
@@ -68,8 +74,9 @@ pub struct Finding {
 
 type Check = fn(&Cluster) -> Option<Finding>;
 
-/// The checks for keys that are not served. Their findings come first, followed by degradations, which may be the cause.
-const OUTAGES: &[Check] = &[majority, durability::awaiting_consent, unserved, durability::refusing_writes];
+/// The checks for keys that are lost or not served. Their findings come first, followed by degradations, which may be the cause.
+const OUTAGES: &[Check] =
+    &[majority, durability::awaiting_consent, unserved, durability::refusing_writes, durability::lost_data];
 
 /// All other checks, the most urgent first.
 const CHECKS: &[Check] = &[
@@ -79,6 +86,7 @@ const CHECKS: &[Check] = &[
     memory::copies_without_room,
     short_of_copies,
     spare,
+    durability::sync_without_saving,
     open,
     old_secret,
     certificate,
@@ -124,13 +132,29 @@ impl Cluster {
     /// How many voters are alive, and how many there are.
     fn voters(&self) -> (usize, usize) {
         let voters = self.status.nodes.iter().filter(|node| node.votes);
-        voters.fold((0, 0), |(alive, all), node| (alive + usize::from(node.state != "dead"), all + 1))
+        voters.fold((0, 0), |(alive, all), node| (alive + usize::from(!node.is_down()), all + 1))
     }
 
     /// `redis-cli` for the node at this address.
     pub(super) fn at(&self, address: &str) -> String {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, "6379"));
         format!("{} -h {host} -p {port}", self.redis_cli)
+    }
+
+    /// The commands that add a node with these `options` on another machine. `comment` says where, or why.
+    pub(super) fn add_node(&self, options: &str, comment: &str) -> Vec<String> {
+        let asked = self.status.asked_address();
+        let join = |address: &str| {
+            format!(
+                "ringfort server {options}--join {address} --bind NEW_HOST --cluster-secret SECRET # {comment}"
+            )
+        };
+        if !is_loopback(asked) {
+            return vec![join(asked)];
+        }
+        let rebind = "ringfort server --bind HOST --cluster-secret SECRET … # restart the nodes first: other machines cannot \
+                      reach their loopback addresses";
+        vec![rebind.into(), join("HOST:PORT")]
     }
 
     /// The addresses of the nodes whose report is like this, with commas between; `None` if there are none.
@@ -141,11 +165,18 @@ impl Cluster {
     }
 }
 
+/// Whether only its own machine can reach this host and port.
+fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
 fn old_format(cluster: &Cluster) -> Option<Finding> {
     finding(
         cluster.status.upgrade_blocked.clone()?,
         Blocked::REMEDY,
-        "ringfort cluster remove HOST:PORT # only for a member that is gone for good",
+        "ringfort server … # of this release, on the machines of these members, with their previous options",
     )
 }
 
@@ -169,8 +200,9 @@ fn unserved(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn silent(cluster: &Cluster) -> Option<Finding> {
+    let mut reachable = cluster.nodes.iter().filter(|patient| !patient.node.unreachable);
     let (node, error) =
-        cluster.nodes.iter().find_map(|patient| Some((&patient.node, patient.report.as_ref().err()?)))?;
+        reachable.find_map(|patient| Some((&patient.node, patient.report.as_ref().err()?)))?;
     finding(
         format!("{} did not return a health report: {error}", node.address),
         "The cluster considers this node alive, but none of its checks could run",
@@ -180,7 +212,7 @@ fn silent(cluster: &Cluster) -> Option<Finding> {
 
 fn gone(cluster: &Cluster) -> Option<Finding> {
     let nodes = &cluster.status.nodes;
-    let dead = || nodes.iter().filter(|node| node.state == "dead");
+    let dead = || nodes.iter().filter(|node| node.is_down());
     let node = dead().next()?;
     let (alive, voters) = cluster.voters();
     if cluster.status.without_majority_ms.is_some() || alive <= voters / 2 {
@@ -196,6 +228,15 @@ fn gone(cluster: &Cluster) -> Option<Finding> {
             START_OTHERS,
         );
     }
+    let start = "ringfort server … # on its machine, with its previous options and data directory".to_owned();
+    if cluster.status.shards_without_primary > 0 {
+        let node = dead().max_by_key(|node| node.awaited_for)?;
+        return finding(
+            format!("{} is gone", node.address),
+            "Shards without a primary may need its data. Removing the node would give that data up",
+            start,
+        );
+    }
     if cluster.nodes.iter().any(|patient| patient.node.address == node.address) {
         let id = node.id.get(..8).unwrap_or(&node.id);
         return finding(
@@ -204,11 +245,19 @@ fn gone(cluster: &Cluster) -> Option<Finding> {
             format!("ringfort cluster remove {id}"),
         );
     }
-    finding(
-        format!("{} is gone", node.address),
-        "The other nodes have taken over its shards; one more failure may lose data or the quorum",
-        format!("ringfort cluster remove {} # or start it again", node.address),
-    )
+    let mut mend = vec![start];
+    // Without an event, its death is older than all that are kept, or a recovery has left it behind.
+    if node.dead_for_ms.is_none_or(|dead_for| dead_for >= GONE_FOR_GOOD_MS) {
+        mend.push(format!(
+            "ringfort cluster remove {} # only if it is gone for good; this cannot be undone",
+            node.address
+        ));
+    }
+    Some(Finding {
+        what: format!("{} is gone", node.address),
+        why: "The other nodes have taken over its shards; one more failure may lose data or the quorum",
+        mend,
+    })
 }
 
 fn short_of_copies(cluster: &Cluster) -> Option<Finding> {
@@ -226,30 +275,29 @@ fn spare(cluster: &Cluster) -> Option<Finding> {
     let (status, (alive, all)) = (&cluster.status, cluster.voters());
     // Without a leader the node's view may be outdated, and other checks report the lost majority.
     (status.leader.is_some() && alive <= all / 2 + 1).then_some(())?;
-    let join = format!(
-        "ringfort server --join {} # on another machine; three nodes tolerate one failure",
-        status.asked_address()
-    );
+    let join = cluster.add_node("", "on another machine; three nodes tolerate one failure");
     let (what, mend) = match (status.nodes.len(), cluster.nodes.len()) {
         (1, _) => ("the cluster has one node".to_owned(), join),
         (2, 2) => ("the cluster has two nodes, and only one of them is a voter".to_owned(), join),
         (nodes, running @ ..3) => {
-            (format!("{running} of the cluster's {nodes} nodes are running"), START_OTHERS.into())
+            (format!("{running} of the cluster's {nodes} nodes are running"), vec![START_OTHERS.into()])
         }
         (_, running) if all < 3 => (
             format!("only {all} of {running} running nodes are voters"),
-            "ringfort cluster status # nodes become voters when they have caught up, unless they are draining"
-                .into(),
+vec!["ringfort cluster status # nodes become voters when they have caught up, unless they are draining"
+                .into()],
         ),
-        _ => (format!("{alive} of {all} voters are left"), join),
+        _ => (format!("{alive} of {all} voters are left"), vec![START_OTHERS.into()]),
     };
-    finding(what, "If a node that is needed for the quorum fails, nothing is served until it is back", mend)
+    Some(Finding {
+        what,
+        why: "If a node that is needed for the quorum fails, nothing is served until it is back",
+        mend,
+    })
 }
 
 fn open(cluster: &Cluster) -> Option<Finding> {
-    let is_local =
-        |address: &str| ["127.", "localhost:", "[::1]"].iter().any(|local| address.starts_with(local));
-    let open = cluster.reports().find(|(address, report)| report.is_open && !is_local(address))?;
+    let open = cluster.reports().find(|(address, report)| report.is_open && !is_loopback(address))?;
     finding(
         format!("{} has no password, and protected mode is off", open.0),
         "Anyone who can reach its port can read, change and remove every key",
@@ -347,14 +395,11 @@ fn zones(cluster: &Cluster) -> Option<Finding> {
     let zones: BTreeSet<&str> = cluster.nodes.iter().map(|patient| patient.node.zone.as_str()).collect();
     let zone = *zones.first()?;
     (cluster.nodes.len() > 1 && zones.len() == 1 && !zone.is_empty()).then_some(())?;
-    finding(
-        format!("all nodes are in the zone {}", zone.escape_debug()),
-        "An outage of this zone takes down the whole cluster, with all copies of its data",
-        format!(
-            "ringfort server --zone OTHER --join {} # on a machine elsewhere",
-            cluster.status.asked_address()
-        ),
-    )
+    Some(Finding {
+        what: format!("all nodes are in the zone {}", zone.escape_debug()),
+        why: "An outage of this zone takes down the whole cluster, with all copies of its data",
+        mend: cluster.add_node("--zone OTHER ", "on a machine elsewhere"),
+    })
 }
 
 fn files(cluster: &Cluster) -> Option<Finding> {
@@ -409,6 +454,7 @@ pub(super) mod tests {
                 maxclients: CLIENTS,
                 most_clients: Some(CLIENTS),
                 is_open: false,
+                never_saves: false,
                 has_old_secret: false,
                 certificate: Some(90 * 86_400),
                 skews_ms: nodes.iter().map(|node| (node.id.clone(), -3)).collect(),
@@ -485,6 +531,33 @@ pub(super) mod tests {
         cluster.status.nodes[0].state = "dead".into();
         cluster.status.upgrade_blocked = Some("c:6379 does not answer".into());
         assert_eq!(only(&cluster), "c:6379 does not answer");
+    }
+
+    #[test]
+    fn a_removal_is_suggested_only_after_an_hour_and_while_all_shards_are_served() {
+        let suggests_removal = |dead_for_ms, unserved| {
+            let mut cluster = well();
+            cluster.nodes.pop();
+            cluster.status.shards_without_primary = unserved;
+            (cluster.status.nodes[2].state, cluster.status.nodes[2].dead_for_ms) =
+                ("dead".into(), Some(dead_for_ms));
+            find(&cluster)
+                .iter()
+                .flat_map(|finding| &finding.mend)
+                .any(|command| command.contains("cluster remove"))
+        };
+        assert!(suggests_removal(GONE_FOR_GOOD_MS, 0));
+        assert!(!suggests_removal(1_000, 0) && !suggests_removal(GONE_FOR_GOOD_MS, 1));
+    }
+
+    #[test]
+    fn no_other_machine_is_told_to_join_a_loopback_address() {
+        let mut cluster = well();
+        assert!(cluster.add_node("", "")[0].starts_with("ringfort server --join a:6379 --bind "));
+        for address in ["127.0.0.1:6379", "127.8.0.1:6379", "localhost:6379", "::1:6379", "[::1]:6379"] {
+            cluster.status.nodes[0].address = address.into();
+            assert!(cluster.add_node("", "").iter().all(|command| !command.contains(address)), "{address}");
+        }
     }
 
     #[test]

@@ -1,6 +1,42 @@
-//! Checks for shards that `sync` mode or `min-replicas-to-write` keeps from serving.
+//! Checks for lost data, and for what `sync` mode and `min-replicas-to-write` need.
 
 use super::checks::{Cluster, Finding, finding};
+use crate::ops::summary;
+
+/// The losses that a finding describes.
+const LISTED: usize = 2;
+
+pub(super) fn lost_data(cluster: &Cluster) -> Option<Finding> {
+    let (status, asked) = (&cluster.status, cluster.status.asked_address());
+    let newest = status.losses.iter().rev().take(LISTED).map(|loss| loss.text.as_str());
+    Some(Finding {
+        what: format!(
+            "data was lost {}: {}",
+            summary::extent_of_loss(status)?,
+            Vec::from_iter(newest).join("; ")
+        ),
+        why: "Keys may be missing or have older values, and deleted keys may be back. Restore or rebuild what your \
+              applications need. This finding stays for a day, or until you acknowledge it",
+        mend: vec![
+            format!("ringfort cluster events --node {asked} # shows what led to it"),
+            format!("ringfort cluster acknowledge-loss --node {asked}"),
+        ],
+    })
+}
+
+pub(super) fn sync_without_saving(cluster: &Cluster) -> Option<Finding> {
+    (cluster.status.replication_mode == "sync").then_some(())?;
+    let nodes = cluster.those(|report| report.never_saves)?;
+    finding(
+        format!("replication-mode is sync, but no snapshots are saved: {nodes}"),
+        "Sync mode keeps writes in the memory of several nodes, not on disk. If all nodes stop, even as planned, the data \
+         is lost",
+        format!(
+            "{} config set save '3600 1' # also saves when nodes stop",
+            cluster.at(cluster.status.asked_address())
+        ),
+    )
+}
 
 pub(super) fn awaiting_consent(cluster: &Cluster) -> Option<Finding> {
     let shards = cluster.status.shards_awaiting_consent;

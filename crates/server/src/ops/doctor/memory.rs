@@ -30,7 +30,6 @@ pub(super) fn refused_writes(cluster: &Cluster) -> Option<Finding> {
         (_, Some(full)) => format!("{errors}, and memory is full: {full}"),
     };
     let asked = cluster.status.asked_address();
-    let add = format!("ringfort server --join {asked} # on another machine, to add memory");
     if usages().all(|usage| usage.policy.starts_with("allkeys-")) {
         let why = "Keys are evicted, so a write is refused only if it does not fit into a node. Raise maxmemory, or write \
                    smaller values";
@@ -47,7 +46,8 @@ pub(super) fn refused_writes(cluster: &Cluster) -> Option<Finding> {
         }
     };
     let evict = format!("{} config set maxmemory-policy allkeys-lru", cluster.at(asked));
-    Some(Finding { what, why, mend: vec![evict, add] })
+    let add = cluster.add_node("", "on another machine, to add memory");
+    Some(Finding { what, why, mend: [vec![evict], add].concat() })
 }
 
 /// Copies of shards that are not made because their nodes have no memory for them.
@@ -70,7 +70,7 @@ pub(super) fn copies_without_room(cluster: &Cluster) -> Option<Finding> {
     }
     (!nodes.is_empty()).then_some(())?;
     let asked = cluster.status.asked_address();
-    mend.push(format!("ringfort server --join {asked} # or this, on another machine"));
+    mend.extend(cluster.add_node("", "or this, on another machine"));
     mend.push(format!(
         "{} config set maxmemory-policy allkeys-lru # or this, if it is a cache",
         cluster.at(asked)
