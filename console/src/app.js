@@ -16,7 +16,7 @@ import { Account } from "./login.js";
 import { link, useRoute } from "./route.js";
 import { TerminalView } from "./terminal/view.js";
 import { ThemeButton } from "./theme.js";
-import { Empty, when } from "./widgets.js";
+import { Empty, isDown, when } from "./widgets.js";
 
 /** @import { Cluster, ClusterEvent, Figures, Loaded } from "./types.js" */
 
@@ -80,7 +80,7 @@ function withWarning(cluster, figures) {
 
 /** @param {{ cluster: Cluster }} props */
 function Disconnected({ cluster }) {
-  const others = sorted(cluster.nodes).filter((node) => node.id !== cluster.asked && node.state !== "dead");
+  const others = sorted(cluster.nodes).filter((node) => node.id !== cluster.asked && !isDown(node));
   const links = others.slice(0, 3).map((node) => {
     const address = cluster.consoles[node.id];
     return html` <a href="${location.protocol}//${address}/${location.hash}">${show(address)}</a>`;
@@ -103,9 +103,8 @@ function Console({ onLogin }) {
   const hasTerminal = useRef(false);
   hasTerminal.current ||= view === "cli";
   const level = isLost ? "critical" : health?.level;
-  const status = isLost
-    ? "Disconnected"
-    : health && { ok: "Healthy", warning: "Degraded", critical: "Outage" }[health.level];
+  const warning = cluster?.losses.length ? "Data lost" : "Degraded";
+  const status = isLost ? "Disconnected" : health && { ok: "Healthy", warning, critical: "Outage" }[health.level];
   useEffect(() => {
     document.title = [level !== "ok" && status, current?.title, "Ringfort"].filter(Boolean).join(" · ");
   }, [current, status]);

@@ -70,5 +70,5 @@ export function interval(cluster, ms) {
  * @param {Cluster} cluster
  */
 export function membership(cluster) {
-  return cluster.nodes.map((node) => node.id + node.state).join();
+  return cluster.nodes.map((node) => node.id + node.state + node.unreachable).join();
 }

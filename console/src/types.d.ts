@@ -31,6 +31,8 @@ export interface Node {
   id: string;
   address: string;
   state: "alive" | "dead" | "draining" | "leaving";
+  unreachable: boolean;
+  dead_for_ms: number | null;
   zone: string;
   weight: number;
   votes: boolean;
@@ -58,7 +60,16 @@ export interface Cluster {
   leader: string | null;
   without_majority_ms: number | null;
   moves_left: number;
+  shards_without_primary: number;
+  replication_mode: "async" | "sync";
+  losses: DataLoss[];
   nodes: Node[];
+}
+
+export interface DataLoss {
+  number: number;
+  time_ms: number;
+  text: string;
 }
 
 export interface Missing {

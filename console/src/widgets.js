@@ -90,9 +90,15 @@ export function Bar({ ratio, color, children }) {
   </span>`;
 }
 
+/**
+ * Whether a node is dead, or cannot be reached while there is no quorum to declare it dead.
+ * @param {Node} node
+ */
+export const isDown = (node) => node.state === "dead" || node.unreachable;
+
 /** @param {{ node: Node }} props */
 export function NodeName({ node }) {
-  const swatch = node.state === "dead" ? { borderColor: colorOf(node.id) } : { background: colorOf(node.id) };
+  const swatch = isDown(node) ? { borderColor: colorOf(node.id) } : { background: colorOf(node.id) };
   // A long host name is shortened, and its port stays visible.
   const [host, port] = show(node.address).split(/(?=:\d+$)/);
   return html`<span class="node-name" title=${show(node.address)}>

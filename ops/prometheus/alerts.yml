@@ -59,6 +59,18 @@ groups:
             Check whether its process runs, and read its log. If it does run, its admin port is not reachable from here.
           runbook: docs/alerts.md#ringfortnodeunreachable
 
+      # Acknowledged writes are gone.
+      - alert: RingfortDataLost
+        expr: max by (job) (ringfort_topology_unacknowledged_losses) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Shards of {{ $labels.job }} have lost data"
+          description: >-
+            ringfort cluster status says which shards and since when. Restore or rebuild what is missing, then run ringfort
+            cluster acknowledge-loss.
+          runbook: docs/alerts.md#ringfortdatalost
+
       # The next failure would hurt.
       - alert: RingfortNodeGone
         expr: max by (job) (ringfort_topology_nodes{state="dead"}) > 0
@@ -68,8 +80,8 @@ groups:
         annotations:
           summary: "{{ $value }} nodes of {{ $labels.job }} are gone"
           description: >-
-            Others have taken their shards over. Start the node again with the same command, or remove it with ringfort
-            cluster remove.
+            Others have taken their shards over. Start the node again with the same command. Only if it is gone for good,
+            run ringfort cluster remove.
           runbook: docs/alerts.md#ringfortnodegone
       - alert: RingfortNodeDegraded
         expr: ringfort_node_degradations > 0

@@ -11,6 +11,7 @@ tests:
       - { series: 'ringfort_council_has_majority{job="ringfort",instance="a"}', values: "1x100" }
       - { series: 'ringfort_topology_nodes{job="ringfort",instance="a",state="alive"}', values: "3x100" }
       - { series: 'ringfort_topology_nodes{job="ringfort",instance="a",state="dead"}', values: "0x100" }
+      - { series: 'ringfort_topology_unacknowledged_losses{job="ringfort",instance="a"}', values: "0x100" }
       # A failover, and copies that are made anew after it.
       - { series: 'ringfort_topology_shards_without_primary{job="ringfort",instance="a"}', values: "0x70 86 0x29" }
       - { series: 'ringfort_topology_shards_short_of_copies{job="ringfort",instance="a"}', values: "0x70 86x3 0x26" }
@@ -58,6 +59,7 @@ tests:
       - { series: 'ringfort_council_has_majority{job="ringfort",instance="a"}', values: "0x100" }
       - { series: 'ringfort_topology_nodes{job="ringfort",instance="a",state="dead"}', values: "1x100" }
       - { series: 'ringfort_topology_shards_without_primary{job="ringfort",instance="a"}', values: "3x100" }
+      - { series: 'ringfort_topology_unacknowledged_losses{job="ringfort",instance="a"}', values: "1x100" }
       - { series: 'ringfort_topology_shards_awaiting_consent{job="ringfort",instance="a"}', values: "3x100" }
       - { series: 'ringfort_topology_shards_refusing_writes{job="ringfort",instance="a"}', values: "3x100" }
       - { series: 'ringfort_topology_shards_short_of_copies{job="ringfort",instance="a"}', values: "86x100" }
@@ -90,6 +92,7 @@ tests:
           - { labels: '{alertname="RingfortCertificateExpires"}', value: 1 }
           - { labels: '{alertname="RingfortClientsRefused"}', value: 1 }
           - { labels: '{alertname="RingfortClocksApart"}', value: 1 }
+          - { labels: '{alertname="RingfortDataLost"}', value: 1 }
           - { labels: '{alertname="RingfortEvictionAgeShort"}', value: 1 }
           - { labels: '{alertname="RingfortHitRatioFallen"}', value: 1 }
           - { labels: '{alertname="RingfortLongCommand"}', value: 1 }

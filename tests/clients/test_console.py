@@ -105,6 +105,7 @@ def test_the_cluster_view_shows_health_nodes_ring_findings_and_events(page, shar
     nodes = card(page, "Nodes")
     expect(nodes.locator(".zone")).to_have_text([f"Zone {MARKUP}", "Zone north", "Zone south"])
     expect(nodes.get_by_text("leader")).to_have_count(1)
+    expect(nodes).to_contain_text("Replication mode: async")
     expect(nodes.get_by_text("of 400 MB")).to_have_count(3)
     until_ring_is(page, node)
     colors = page.locator(".ring .primary").evaluate_all("paths => paths.map(path => path.getAttribute('fill'))")
@@ -431,6 +432,7 @@ def test_the_page_follows_a_join_a_failover_and_the_loss_of_the_majority(page, c
     page.reload()
     expect(health).to_contain_text(re.compile("cannot reach a quorum.*That state is .* old"))
     expect(card(page, "Nodes").get_by_role("row").filter(has_text=first.name)).to_contain_text("MB")
+    expect(card(page, "Nodes").get_by_text("down", exact=True)).to_have_count(3)
 
     page.goto(url(first, "actions"))
     press(page, "Save…")
@@ -440,8 +442,14 @@ def test_the_page_follows_a_join_a_failover_and_the_loss_of_the_majority(page, c
     first.kill()
     expect(page.get_by_role("alert").first).to_contain_text("This node does not answer")
     cluster.start(first, second, third, fourth)
-    expect(health).to_contain_text("All 4 nodes are up")
+    expect(health).to_contain_text("Data was lost in 256 of 256 shards")
     expect(page.get_by_text("This node does not answer")).to_have_count(0)
+    expect(page).to_have_title(re.compile("^Data lost"))
+    expect(card(page, "Lost data")).to_contain_text("lost all keys and started empty")
+    press(page, "Acknowledge…")
+    confirm(page, "Acknowledge")
+    expect(health).to_contain_text("All 4 nodes are up")
+    expect(card(page, "Lost data")).to_have_count(0)
 
 
 def test_a_user_has_exactly_its_own_rights(page):

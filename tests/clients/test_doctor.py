@@ -32,6 +32,7 @@ def test_what_the_doctor_says_is_gone_once_it_is_done():
         told = doctor(cluster)
         assert told.returncode == 1 and told.stdout.startswith("Checked 2 nodes: "), told
         assert all(f"   $ {command}\n" in told.stdout for command in found[unlimited]), told.stdout
+        assert "--join HOST:PORT" in told.stdout and "--join 127." not in told.stdout, told.stdout
 
         for command in found[unlimited]:
             subprocess.run(command.split(), check=True, capture_output=True)
@@ -45,6 +46,7 @@ def test_what_the_doctor_says_is_gone_once_it_is_done():
         cluster.nodes[2].kill()
         cluster.until_dead(cluster.nodes[2], cluster.nodes[0])
         assert f"{cluster.nodes[2].name} is gone" in findings(cluster)
+        assert "cluster remove" not in doctor(cluster).stdout
 
         dead = cluster.seen(cluster.nodes[2], cluster.nodes[0])["id"][:8]
         cluster.nodes[2].data = cluster.nodes[2].data.with_name("new")
@@ -183,3 +185,8 @@ def test_shards_that_sync_mode_holds_up_are_named_with_the_command_that_frees_th
         assert cluster.operate(node, "accept-loss")["shards_without_primary"] == 0
         with node.connect() as client:
             assert client("GET", "key") is None
+        found = findings(cluster)
+        assert any(what.startswith("data was lost in 4 of 4 shards") for what in found), found
+        (command,) = found[f"replication-mode is sync, but no snapshots are saved: {node.name}"]
+        subprocess.run(command, shell=True, check=True, capture_output=True)
+        assert not any("no snapshots" in what for what in findings(cluster))

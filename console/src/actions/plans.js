@@ -1,9 +1,9 @@
 // What each action on the cluster will do, and how far it is.
 
 import { show } from "../bytes.js";
-import { count, plural, sentence, size, sum } from "../format.js";
+import { count, duration, plural, sentence, size, sum } from "../format.js";
 
-/** @import { Cluster, ClusterEvent, Node, NodeFigures, Paths, Setting } from "../types.js" */
+/** @import { Cluster, ClusterEvent, DataLoss, Node, NodeFigures, Paths, Setting } from "../types.js" */
 /** @import { Action, Progress } from "./dialog.js" */
 
 /** @type {(cluster: Cluster, id: string) => Node | undefined} */
@@ -81,6 +81,14 @@ export function undrain(node) {
 
 /** @type {(cluster: Cluster, node: Node) => Action} */
 export function remove(cluster, node) {
+  const warnings = [
+    node.dead_for_ms !== null &&
+      `It has been down for ${duration(node.dead_for_ms)}. Remove it only if it is gone for good: this cannot be undone.`,
+    node.state === "dead" &&
+      cluster.shards_without_primary > 0 &&
+      "Shards without a primary may need its data, and lose it for good.",
+    node.id === cluster.asked && "This node serves the console. Continue on another node afterwards.",
+  ];
   return {
     title: `Remove ${show(node.address)}?`,
     verb: "Remove",
@@ -92,11 +100,24 @@ export function remove(cluster, node) {
         : "The cluster forgets this node, and its process stops.",
       "To join again, it needs an empty data directory.",
     ],
-    warning: node.id === cluster.asked ? "This node serves the console. Continue on another node afterwards." : "",
+    warning: warnings.filter(Boolean).join(" "),
     progress: (now) =>
       find(now, node.id) && node.id !== now.asked
         ? { left: 1, text: "Removing." }
         : { left: 0, text: "The node is removed." },
+  };
+}
+
+/** @type {(losses: DataLoss[]) => Action} */
+export function acknowledge(losses) {
+  return {
+    title: "Acknowledge the loss?",
+    verb: "Acknowledge",
+    command: ["RINGFORT", "ACKNOWLEDGE-LOSS", losses[losses.length - 1].number],
+    effects: [
+      "The status, the doctor, the console and the alert stop reporting it, on all nodes. Its events stay.",
+      "No data is restored.",
+    ],
   };
 }
 

@@ -6,20 +6,26 @@ import { colorOf, sorted } from "../colors.js";
 import { compact, count, plural, size } from "../format.js";
 import { html } from "../html.js";
 import { linkWith } from "../route.js";
-import { Bar, Card, Empty, Failure, MissingNodes, NodeName } from "../widgets.js";
+import { Bar, Card, Empty, Failure, isDown, MissingNodes, NodeName } from "../widgets.js";
 
 /** @import { Cluster, Figures, Loaded, Node, NodeFigures } from "../types.js" */
 
 /** A larger cluster gets a filter, and its nodes in trouble are listed first. */
 const SMALL_CLUSTER = 9;
 
-const STATES = { alive: "", dead: "down", draining: "draining", leaving: "stopping" };
+const STATES = { draining: "draining", leaving: "stopping" };
+
+const MODES = {
+  async: "Replication mode: async. A failover may lose the newest writes.",
+  sync: "Replication mode: sync. A write is acknowledged once its in-sync replicas have it.",
+};
 
 /** @param {{ node: Node }} props */
 export function StateBadge({ node }) {
-  if (node.state === "alive") return null;
+  if (isDown(node)) return html`<span class="badge critical">down</span>`;
+  if (node.state !== "draining" && node.state !== "leaving") return null;
   const isDrained = node.state === "draining" && node.primary_of + node.replica_of === 0;
-  return html`<span class="badge ${node.state === "dead" ? "critical" : "warning"}">${isDrained ? "drained" : STATES[node.state]}</span>`;
+  return html`<span class="badge warning">${isDrained ? "drained" : STATES[node.state]}</span>`;
 }
 
 /** @param {{ cluster: Cluster, node: Node, figures?: NodeFigures, isSelected: boolean, onHover: (id: string | null) => void }} props */
@@ -59,15 +65,18 @@ export function Nodes({ cluster, figures, selected, onHover }) {
   for (const node of sorted(cluster.nodes)) {
     if (isLarge && !`${node.address} ${node.zone} ${node.id}`.includes(filter)) continue;
     const zone = node.zone ? `Zone ${show(node.zone)}` : hasZones ? "No zone" : isLarge ? "In service" : "";
-    const title = isLarge && node.state !== "alive" ? "Not in service" : zone;
+    const title = isLarge && (node.state !== "alive" || isDown(node)) ? "Not in service" : zone;
     groups.set(title, [...(groups.get(title) ?? []), node]);
   }
   const shown = [...groups].filter(([, nodes]) => nodes.length);
   const search = html`<input type="search" aria-label="Filter the nodes" placeholder="Address, zone or id"
     onInput=${(/** @type {{ currentTarget: HTMLInputElement }} */ event) => setFilter(event.currentTarget.value)} />`;
-  return html`<${Card} title="Nodes" class="nodes" tools=${isLarge && search}>
+  const missing = figures.data?.missing.filter(
+    ({ id }) => !cluster.nodes.some((node) => node.id === id && isDown(node)),
+  );
+  return html`<${Card} title="Nodes" class="nodes" note=${MODES[cluster.replication_mode]} tools=${isLarge && search}>
     ${!!figures.error?.status && html`<${Failure} error=${figures.error} />`}
-    <${MissingNodes} nodes=${figures.data?.missing ?? []} />
+    <${MissingNodes} nodes=${missing ?? []} />
     <div class="scroll">
       <table>
         <thead>
@@ -83,7 +92,7 @@ export function Nodes({ cluster, figures, selected, onHover }) {
         ${shown.map(
           ([title, nodes]) => html`<tbody key=${title}>
             ${title && html`<tr class="zone"><th colspan="6" scope="rowgroup">${title}${nodes.length > 1 && html`<small> · ${plural(nodes.length, "node")}</small>`}</th></tr>`}
-            ${nodes.map((node) => html`<${Row} key=${node.id} ...${{ cluster, node, onHover }} figures=${node.state === "dead" ? undefined : byId.get(node.id)} isSelected=${node.id === selected} />`)}
+            ${nodes.map((node) => html`<${Row} key=${node.id} ...${{ cluster, node, onHover }} figures=${isDown(node) ? undefined : byId.get(node.id)} isSelected=${node.id === selected} />`)}
           </tbody>`,
         )}
       </table>

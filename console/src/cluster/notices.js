@@ -1,20 +1,41 @@
-// What `ringfort doctor` finds, and the latest events.
+// Lost data, what `ringfort doctor` finds, and the latest events.
 
+import { useState } from "../../vendor/hooks.js";
+import { ActionDialog } from "../actions/dialog.js";
+import { acknowledge } from "../actions/plans.js";
 import { get } from "../api.js";
 import { show } from "../bytes.js";
-import { clock, sentence } from "../format.js";
+import { clock, plural, sentence } from "../format.js";
 import { interval, membership, useLoad } from "../hooks.js";
 import { html } from "../html.js";
 import { Card, Empty, when } from "../widgets.js";
 
-/** @import { Cluster, ClusterEvent, Finding, Loaded } from "../types.js" */
+/** @import { Cluster, ClusterEvent, DataLoss, Finding, Loaded } from "../types.js" */
+/** @import { Action } from "../actions/dialog.js" */
 
 const EVENTS_SHOWN = 50;
+const LOSSES_SHOWN = 3;
 
 const TROUBLE = new Set(["lost", "data-lost", "snapshot-failed", "no-majority", "memory", "degraded"]);
 
 /** @param {ClusterEvent} event */
 export const isTrouble = (event) => TROUBLE.has(event.kind);
+
+/** @param {{ losses: DataLoss[] }} props */
+export function Losses({ losses }) {
+  const [action, setAction] = useState(/** @type {Action | null} */ (null));
+  const close = () => setAction(null);
+  const earlier = losses.length - LOSSES_SHOWN;
+  const button = html`<button type="button" onClick=${() => setAction(acknowledge(losses))}>Acknowledge…</button>`;
+  /** @param {DataLoss} loss */
+  const item = (loss) =>
+    html`<p key=${loss.number} class="message critical"><time>${clock(loss.time_ms)}</time>: ${sentence(show(loss.text, 600))}.</p>`;
+  return html`<${Card} title="Lost data" note="This is shown for a day, or until an operator acknowledges it." tools=${button}>
+    ${losses.slice(-LOSSES_SHOWN).reverse().map(item)}
+    ${earlier > 0 && html`<p class="note">The events list ${plural(earlier, "earlier report")}.</p>`}
+    ${action && html`<${ActionDialog} action=${action} onDone=${close} onClose=${close} />`}
+  <//>`;
+}
 
 /** @param {{ finding: Finding, isAdvice?: boolean, isOpen?: boolean }} props */
 function Item({ finding: { what, why, mend }, isAdvice, isOpen }) {
@@ -29,7 +50,7 @@ function Item({ finding: { what, why, mend }, isAdvice, isOpen }) {
 export function Doctor({ cluster }) {
   const diagnosis = useLoad((signal) => get("doctor", signal), {
     every: interval(cluster, 15_000),
-    refresh: membership(cluster) + cluster.health.level,
+    refresh: membership(cluster) + cluster.health.level + cluster.losses.length,
   });
   return html`<${Card} title="Doctor" class="doctor">
     ${when(diagnosis, ({ findings, advice }) =>

@@ -6,7 +6,7 @@ import { useMemo, useRef, useState } from "../../vendor/hooks.js";
 import { colorOf, sorted } from "../colors.js";
 import { count, plural } from "../format.js";
 import { html } from "../html.js";
-import { NodeName } from "../widgets.js";
+import { isDown, NodeName } from "../widgets.js";
 
 /** @import { Cluster, Shard } from "../types.js" */
 /** @typedef {[inner: number, outer: number]} Band */
@@ -135,6 +135,7 @@ export function Ring({ cluster, byNode, focus }) {
       order.map((shard, at) => (shards.has(shard) ? sector(at, total, BANDS.changed) : "")).join("");
     return changes.map(({ tag, shards }) => html`<path key=${tag} class="changed" d=${outline(shards)} />`);
   }, [order]);
+  const down = new Set(cluster.nodes.filter(isDown).map((node) => node.id));
   const focused = cluster.nodes.find((node) => node.id === focus);
 
   /** @param {PointerEvent & { currentTarget: SVGElement }} event */
@@ -158,7 +159,7 @@ export function Ring({ cluster, byNode, focus }) {
         <${NodeName} node=${focused} />
         <span class="note">which also holds ${plural(focused.replica_of, "replica")}</span>`
     : html`<strong>${count(total)}</strong>
-        <span>${total === 1 ? "shard" : "shards"} on ${plural(cluster.nodes.filter((node) => node.primary_of + node.replica_of > 0 && node.state !== "dead").length, "node")}</span>
+        <span>${total === 1 ? "shard" : "shards"} on ${plural(cluster.nodes.filter((node) => node.primary_of + node.replica_of > 0 && !isDown(node)).length, "node")}</span>
         <span class="note">${cluster.moves_left > 0 ? `${plural(cluster.moves_left, "step")} left to move` : "Each key belongs to one shard"}</span>`;
   return html`
     <div class="ring">
@@ -174,7 +175,7 @@ export function Ring({ cluster, byNode, focus }) {
               shards,
               d,
             }) => html`<path key=${key} d=${d} fill=${id && colorOf(id)} data-node=${id} data-shards=${shards}
-              class="${role} ${focused && id !== focus ? "dimmed" : ""}" />`,
+              class="${role} ${(focused ? id !== focus : id && down.has(id)) ? "dimmed" : ""}" />`,
           )}
         </g>
         <g>${marks}</g>

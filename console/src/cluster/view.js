@@ -8,7 +8,7 @@ import { html } from "../html.js";
 import { link, linkWith } from "../route.js";
 import { Card, Segments } from "../widgets.js";
 import { Nodes } from "./nodes.js";
-import { Doctor, Events } from "./notices.js";
+import { Doctor, Events, Losses } from "./notices.js";
 import { GAPS_LIMIT, Ring } from "./ring.js";
 
 /** @import { Figures, ViewProps } from "../types.js" */
@@ -56,6 +56,7 @@ export function ClusterView({ cluster, events, figures, params }) {
         ${cluster.without_majority_ms !== null && html` <small>That state is ${duration(cluster.without_majority_ms)} old.</small>`}
       </span>
     </p>
+    ${cluster.losses.length > 0 && html`<${Losses} losses=${cluster.losses} />`}
     <${Totals} figures=${figures.data} />
     <div class="overview">
       <${Card} title="Ring" class="ring-card" tools=${html`<${Segments} label="Order of the shards" options=${orders} />`}>
