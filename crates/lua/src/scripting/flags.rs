@@ -1,5 +1,6 @@
 //! The first line of a script or library: `#!lua`, and what it says about the code behind it.
 
+use ringfort_protocol::{OwnedArgs, split_inline};
 use serde::{Deserialize, Serialize};
 
 /// What a script or function says of itself, so that the server knows where it may run.
@@ -45,11 +46,17 @@ impl Flags {
 }
 
 /// Splits a text that begins with `#!` into the words of its first line and the code. The code begins with the line
-/// end, so that errors count lines as the author does.
-pub(super) fn split_shebang(text: &[u8]) -> Option<(impl Iterator<Item = &[u8]>, &[u8])> {
+/// end, so that errors count lines as the author does. Words may be quoted, as in an inline command.
+pub(super) fn split_shebang(text: &[u8]) -> Option<(OwnedArgs, &[u8])> {
     let end = text.iter().position(|&byte| byte == b'\n')?;
     let (line, code) = text.split_at(end);
-    Some((line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()), code))
+    let line = line.split(|&byte| byte == 0).next()?;
+    Some((split_inline(line).ok()?, code))
+}
+
+/// Whether the first line of a script has the flag `no-writes`.
+pub fn declares_no_writes(text: &[u8]) -> bool {
+    matches!(read_script(text), Ok((Some(flags), _)) if flags.no_writes)
 }
 
 /// The flags of a script, if its first line is `#!lua`, and its code. The error is that of Redis.
@@ -58,7 +65,8 @@ pub(super) fn read_script(text: &[u8]) -> Result<(Option<Flags>, &[u8]), String>
         return Ok((None, text));
     }
     let quote = |problem: &str, word: &[u8]| format!("ERR {problem}: {}", String::from_utf8_lossy(word));
-    let (mut words, code) = split_shebang(text).ok_or("ERR Invalid script shebang")?;
+    let (words, code) = split_shebang(text).ok_or("ERR Invalid script shebang")?;
+    let mut words = words.as_args().iter();
     let engine = words.next().unwrap_or_default();
     if !engine.eq_ignore_ascii_case(b"#!lua") {
         return Err(quote("Unexpected engine in script shebang", engine));

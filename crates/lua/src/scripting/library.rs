@@ -46,7 +46,8 @@ pub(super) fn split(code: &[u8]) -> Result<(String, &[u8]), String> {
     if !code.starts_with(b"#!") {
         return Err("ERR Missing library metadata".into());
     }
-    let (mut words, code) = split_shebang(code).ok_or("ERR Invalid library metadata")?;
+    let (words, code) = split_shebang(code).ok_or("ERR Invalid library metadata")?;
+    let mut words = words.as_args().iter();
     let engine = words.next().unwrap_or_default();
     if !engine[2..].eq_ignore_ascii_case(b"lua") {
         return Err(format!("ERR Engine '{}' not found", engine[2..].escape_ascii()));

@@ -53,7 +53,7 @@ use ringfort_protocol::{Args, Resp};
 
 pub use self::{
     engine::{Call, Engine, FunctionCall, Settings},
-    flags::Flags,
+    flags::{Flags, declares_no_writes},
     heap::heap_bytes,
     libraries::{LIBRARIES_LIMIT, Libraries, Shelf, Stored},
     library::{FunctionInfo, Library, library_name},

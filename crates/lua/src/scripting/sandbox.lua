@@ -215,7 +215,13 @@ function _G.unpack(list, first, last)
   if not (is_int(from) and is_int(to) and to - from < MOST_RESULTS) then
     error("too many results to unpack", 2)
   end
-  return unpack(list, first, last)
+  -- Each argument that is passed on takes the place of one result.
+  if last ~= nil then
+    return unpack(list, first, last)
+  elseif first ~= nil then
+    return unpack(list, first)
+  end
+  return unpack(list)
 end
 
 function __redis__err__handler(problem)

@@ -28,6 +28,8 @@ pub struct Texts {
     known: Mutex<Known>,
     /// How often all were forgotten.
     cleared: AtomicU64,
+    /// How many scripts were evicted.
+    evicted: AtomicU64,
 }
 
 /// No script is in both caches.
@@ -51,18 +53,22 @@ impl Default for Cache {
 }
 
 impl Cache {
-    /// Adds a text, and evicts others while `is_full` holds for the number of scripts and their bytes.
-    fn insert(&mut self, sha: Sha, text: &[u8], is_full: impl Fn(usize, usize) -> bool) {
+    /// Adds a text, and evicts others while `is_full` holds for the number of scripts and their bytes. Returns how many
+    /// it has evicted.
+    fn insert(&mut self, sha: Sha, text: &[u8], is_full: impl Fn(usize, usize) -> bool) -> u64 {
         if self.scripts.get(&sha).is_some() {
-            return;
+            return 0;
         }
+        let mut evicted = 0;
         self.bytes += text.len();
         while is_full(self.scripts.len() + 1, self.bytes)
             && let Some((_, oldest)) = self.scripts.pop_lru()
         {
             self.bytes -= oldest.len();
+            evicted += 1;
         }
         self.scripts.put(sha, text.into());
+        evicted
     }
 }
 
@@ -78,9 +84,8 @@ impl Texts {
         let sha = Sha::of(text);
         let mut known = lock(&self.known);
         if !known.loaded.scripts.contains(&sha) {
-            known
-                .evaluated
-                .insert(sha, text, |count, bytes| count > SCRIPTS_LIMIT || bytes > SCRIPTS_BYTES_LIMIT);
+            let is_full = |count, bytes| count > SCRIPTS_LIMIT || bytes > SCRIPTS_BYTES_LIMIT;
+            self.evicted.fetch_add(known.evaluated.insert(sha, text, is_full), Relaxed);
         }
         sha
     }
@@ -92,7 +97,13 @@ impl Texts {
         if let Some(text) = known.evaluated.scripts.pop(&sha) {
             known.evaluated.bytes -= text.len();
         }
-        known.loaded.insert(sha, text, |count, bytes| count * ENTRY_BYTES + bytes > LOADED_BYTES_LIMIT);
+        let is_full = |count, bytes| count * ENTRY_BYTES + bytes > LOADED_BYTES_LIMIT;
+        self.evicted.fetch_add(known.loaded.insert(sha, text, is_full), Relaxed);
+    }
+
+    /// How many scripts were evicted since the start.
+    pub fn evicted(&self) -> u64 {
+        self.evicted.load(Relaxed)
     }
 
     /// Forgets all.
