@@ -9,6 +9,7 @@
 mod classes;
 mod news;
 mod pacing;
+mod reads;
 mod recent;
 mod redirect;
 #[cfg(test)]

@@ -11,11 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use lru::LruCache;
 use ringfort_protocol::{Resp, reply};
 use smallvec::SmallVec;
 
-use super::{Item, Kind, PubSub, SUBSCRIPTION_BYTES, Tables, recent::RecentChanges};
+use super::{Item, Kind, PubSub, SUBSCRIPTION_BYTES, Tables, reads::Reads, recent::RecentChanges};
 use crate::{
     clients::{
         PortKind,
@@ -24,23 +23,17 @@ use crate::{
     },
     env::hashing::HashMap,
     runtime::lock::lock,
-    store::allocated,
 };
 
 /// What RESP2 calls the channel of invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// Approximate bytes that a key takes in the table beside its name.
-const READ_BYTES: usize = 104;
-
 /// The clients that are told, and what they have read.
 #[derive(Debug)]
 pub(super) struct Tracking {
     clients: HashMap<u64, Tracker>,
-    /// Who has read a key since it last changed.
-    readers: LruCache<Box<[u8]>, SmallVec<[u64; 2]>>,
-    /// Approximate bytes that `readers` takes, and how many it may.
-    read_bytes: usize,
+    reads: Reads,
+    /// How many bytes `reads` may take.
     most_read_bytes: usize,
     /// Who wants to know of all keys with this prefix.
     prefixes: BTreeMap<Box<[u8]>, BTreeSet<u64>>,
@@ -49,15 +42,8 @@ pub(super) struct Tracking {
 
 impl Default for Tracking {
     fn default() -> Self {
-        let (clients, prefixes, recent) = Default::default();
-        Self {
-            clients,
-            readers: LruCache::unbounded(),
-            read_bytes: 0,
-            most_read_bytes: usize::MAX,
-            prefixes,
-            recent,
-        }
+        let (clients, reads, prefixes, recent) = Default::default();
+        Self { clients, reads, most_read_bytes: usize::MAX, prefixes, recent }
     }
 }
 
@@ -125,11 +111,13 @@ pub(super) fn invalidation(keys: Option<&[&[u8]]>, is_push: bool) -> Post {
 }
 
 impl Tracking {
-    fn forget_reads(&mut self) {
-        (self.readers, self.read_bytes) = (LruCache::unbounded(), 0);
+    /// Ends tracking for a client, and forgets what it has read.
+    pub(super) fn remove(&mut self, client: u64) {
+        self.reads.end_session(client);
+        self.remove_tracker(client);
     }
 
-    pub(super) fn remove(&mut self, client: u64) {
+    fn remove_tracker(&mut self, client: u64) {
         let Some(Tracker { mode, mailbox, .. }) = self.clients.remove(&client) else { return };
         mailbox.subscription_bytes.fetch_sub(prefix_bytes(&mode), Relaxed);
         for prefix in &mode.prefixes {
@@ -177,7 +165,7 @@ impl Tables {
     /// Tells the clients of this node that all keys may have changed.
     pub(super) fn all_changed(&mut self, bound: Bound, now: u64) {
         self.tracking.recent.note(None, None);
-        self.tracking.forget_reads();
+        self.tracking.reads = Reads::default();
         let mut told = Vec::new();
         for (client, tracker) in &mut self.tracking.clients {
             if !std::mem::replace(&mut tracker.is_blank, true) || tracker.mode.broadcast {
@@ -190,9 +178,7 @@ impl Tables {
     /// Invalidates a key for the clients of this node that have read it.
     fn tell_readers(&mut self, Change { key, writer }: &Change, bound: Bound, now: u64) {
         self.tracking.recent.note(Some(key), *writer);
-        let Some(readers) = self.tracking.readers.pop(key) else { return };
-        self.tracking.read_bytes -= read_bytes(key);
-        for client in readers {
+        for client in self.tracking.reads.take(key) {
             if self.tracking.clients.get(&client).is_some_and(|tracker| !tracker.ignores(*writer)) {
                 self.tell_tracker(client, Some(&[&**key]), bound, now);
             }
@@ -238,10 +224,6 @@ impl Tables {
     }
 }
 
-fn read_bytes(key: &[u8]) -> usize {
-    allocated(key.len()) + READ_BYTES
-}
-
 /// Approximate bytes of memory that the prefixes of a client take.
 fn prefix_bytes(mode: &Mode) -> usize {
     mode.prefixes.iter().map(|prefix| prefix.len() + SUBSCRIPTION_BYTES).sum()
@@ -254,6 +236,8 @@ pub struct Figures {
     pub clients: usize,
     /// Keys that they have read.
     pub keys: usize,
+    /// Pairs of a client and a key that it has read.
+    pub items: usize,
     /// Prefixes of which they want to know everything.
     pub prefixes: usize,
 }
@@ -264,7 +248,7 @@ impl PubSub {
         self.subscribe(client, Kind::Change, b"")?;
         let mut tables = lock(&self.tables);
         let id = client.client.id;
-        tables.tracking.remove(id);
+        tables.tracking.remove_tracker(id);
         for prefix in &mode.prefixes {
             tables.tracking.prefixes.entry(prefix.clone()).or_default().insert(id);
         }
@@ -292,8 +276,7 @@ impl PubSub {
         let tracking = &lock(&self.tables).tracking;
         let Some(Tracker { mode, .. }) = tracking.clients.get(&client) else { return false };
         keys.any(|key| {
-            mode.prefixes.iter().any(|prefix| key.starts_with(prefix))
-                || tracking.readers.peek(key).is_some_and(|readers| readers.contains(&client))
+            mode.prefixes.iter().any(|prefix| key.starts_with(prefix)) || tracking.reads.contains(client, key)
         })
     }
 
@@ -312,25 +295,14 @@ impl PubSub {
     ) {
         let mut tables = lock(&self.tables);
         let tracking = &mut tables.tracking;
-        if let Some(tracker) = tracking.clients.get_mut(&client) {
-            tracker.is_blank = false;
-        }
-        for key in keys {
-            match tracking.readers.get_mut(key) {
-                Some(readers) if readers.contains(&client) => {}
-                Some(readers) => readers.push(client),
-                None => {
-                    tracking.readers.put(key.into(), SmallVec::from_slice(&[client]));
-                    tracking.read_bytes += read_bytes(key);
-                }
-            }
-        }
+        let Some(tracker) = tracking.clients.get_mut(&client) else { return };
+        tracker.is_blank = false;
+        keys.for_each(|key| tracking.reads.add(client, key));
         let most = NonZeroUsize::new(most).map_or(usize::MAX, NonZeroUsize::get);
-        while (tables.tracking.readers.len() > most
-            || tables.tracking.read_bytes > tables.tracking.most_read_bytes)
-            && let Some((key, readers)) = tables.tracking.readers.pop_lru()
+        while (tables.tracking.reads.len() > most
+            || tables.tracking.reads.bytes() > tables.tracking.most_read_bytes)
+            && let Some((key, readers)) = tables.tracking.reads.take_oldest()
         {
-            tables.tracking.read_bytes -= read_bytes(&key);
             readers.iter().for_each(|client| tables.tell_tracker(*client, Some(&[&*key]), bound, now));
         }
         self.send_redirected(&mut tables);
@@ -354,9 +326,7 @@ impl PubSub {
         let no_loop = tables.tracking.clients.get(&client).is_some_and(|tracker| tracker.mode.no_loop);
         let has_changed = tables.tracking.recent.since(since, no_loop.then_some(client));
         for key in keys.filter(|key| has_changed(key)) {
-            let Some(readers) = tables.tracking.readers.peek_mut(key) else { continue };
-            if let Some(at) = readers.iter().position(|reader| *reader == client) {
-                readers.swap_remove(at);
+            if tables.tracking.reads.remove(client, key) {
                 tables.tell_tracker(client, Some(&[key]), bound, now);
             }
         }
@@ -375,10 +345,10 @@ impl PubSub {
     pub fn bound_reads(&self, most_bytes: usize) -> usize {
         let tracking = &mut lock(&self.tables).tracking;
         tracking.most_read_bytes = most_bytes;
-        if tracking.clients.is_empty() && !tracking.readers.is_empty() {
-            tracking.forget_reads();
+        if tracking.clients.is_empty() && tracking.reads.len() > 0 {
+            tracking.reads = Reads::default();
         }
-        tracking.read_bytes
+        tracking.reads.bytes()
     }
 
     /// Invalidates keys for the clients of this node that have read them. [`Self::announce`] must follow.
@@ -425,8 +395,8 @@ impl PubSub {
     /// Figures for INFO.
     pub fn tracking(&self) -> Figures {
         let tables = lock(&self.tables);
-        let Tracking { clients, readers, prefixes, .. } = &tables.tracking;
-        Figures { clients: clients.len(), keys: readers.len(), prefixes: prefixes.len() }
+        let Tracking { clients, reads, prefixes, .. } = &tables.tracking;
+        Figures { clients: clients.len(), keys: reads.len(), items: reads.items(), prefixes: prefixes.len() }
     }
 }
 
