@@ -13,9 +13,11 @@ use super::{
     variables::{Variables, is_service_link},
 };
 use crate::{
+    commands,
     config::{
-        Followed, Refused, Settings,
+        Followed, Refused, Renames, Settings,
         file::{self, Line},
+        include::Reader,
     },
     env::{files, process::Process},
     log,
@@ -24,6 +26,9 @@ use crate::{
 
 /// The variable that names the configuration file.
 const CONFIG: &str = "RINGFORT_CONFIG";
+
+/// The option that names further files.
+const INCLUDE: &str = "include";
 
 const NETWORK: &str = "Network";
 const CLUSTER: &str = "Cluster";
@@ -160,16 +165,14 @@ fn is_secret(directive: &str) -> bool {
 pub(super) fn run(args: &Args) -> Result<(), String> {
     let mut settings = Settings::default();
     let config = config_file(args, std::env::var_os(CONFIG))?;
-    let passed_over = match config {
-        Some(path) => read(path, &mut settings)?,
-        None => Vec::new(),
-    };
     let variables = Variables::of(std::env::vars_os())?;
+    let passed_over = read(config, args, &variables, &mut settings)?;
     let ignored = set(args, &variables, &mut settings)?;
     let filter = if settings.log.is_empty() { settings.loglevel.filter() } else { &settings.log };
     log::init(filter, settings.log_format).map_err(|error| error.to_string())?;
-    if let Some(path) = config {
-        warn_of_lines(path, &passed_over);
+    check_renames(&settings.renames)?;
+    warn_of_lines(&passed_over);
+    if let Some(path) = config.or(passed_over.first().map(|line| line.file.as_path())) {
         note_missing_save(path, &passed_over, &settings);
     }
     for (option, instead) in ignored {
@@ -209,20 +212,36 @@ fn config_file(args: &Args, variable: Option<OsString>) -> Result<Option<&Path>,
     }
 }
 
-/// Logs which lines of a file are not followed.
-fn warn_of_lines(path: &Path, lines: &[Line]) {
-    let file = path.display();
-    for Line { line, name, value, instead, .. } in lines {
-        if let Some(instead) = instead {
-            tracing::warn!(%file, line, "{name} {value}: {instead}");
+/// Logs which lines of the files are not followed.
+fn warn_of_lines(lines: &[Line]) {
+    for lines in lines.chunk_by(|one, other| one.file == other.file) {
+        let file = lines[0].file.display();
+        for Line { line, name, value, instead, .. } in lines {
+            if let Some(instead) = instead {
+                tracing::warn!(%file, line, "{name} {value}: {instead}");
+            }
+        }
+        let others = lines.iter().filter(|line| line.instead.is_none());
+        let others: Vec<_> = others.map(|Line { line, name, .. }| format!("{name} ({line})")).collect();
+        if !others.is_empty() {
+            let lines = others.join(", ");
+            tracing::warn!(%file, lines, "ignored Redis directives that have no effect in Ringfort");
         }
     }
-    let others = lines.iter().filter(|line| line.instead.is_none());
-    let others: Vec<_> = others.map(|Line { line, name, .. }| format!("{name} ({line})")).collect();
-    if !others.is_empty() {
-        let lines = others.join(", ");
-        tracing::warn!(%file, lines, "ignored Redis directives that have no effect in Ringfort");
+}
+
+/// Checks `rename-command` against the commands that exist. A file of Redis may name a command that Ringfort lacks.
+fn check_renames(renames: &Renames) -> Result<(), String> {
+    let exists = |name: &str| commands::find(name.as_bytes()).is_some();
+    for (original, new) in renames.iter() {
+        if exists(new) && !renames.hides(new.as_bytes()) {
+            return Err(format!("rename-command {original}: the command {new} exists already"));
+        }
+        if !exists(original) {
+            tracing::warn!("rename-command {}: there is no such command", original.escape_debug());
+        }
     }
+    Ok(())
 }
 
 /// Logs that a file without a `save` line means no snapshots, since it means the opposite to Redis. That is a warning if
@@ -279,12 +298,28 @@ fn doubt(maxmemory: u64, memory: u64) -> Option<&'static str> {
     }
 }
 
-/// Applies a configuration file. Returns the directives that mean nothing here.
-fn read(path: &Path, settings: &mut Settings) -> Result<Vec<Line>, String> {
-    let path_name = path.display();
-    let text =
-        files::read(path).map_err(|error| format!("cannot read the configuration {path_name}: {error}"))?;
-    file::apply(&text, settings).map_err(|error| format!("{path_name}, {error}"))
+/// Applies the configuration file, and then the files that the environment and the command line include. Returns the
+/// directives that mean nothing here.
+fn read(
+    config: Option<&Path>,
+    args: &Args,
+    variables: &Variables,
+    settings: &mut Settings,
+) -> Result<Vec<Line>, String> {
+    let mut reader = Reader::default();
+    if let Some(path) = config {
+        let text = files::read(path)
+            .map_err(|error| format!("cannot read the configuration {}: {error}", path.display()))?;
+        reader.add(path, &text).map_err(|error| error.to_string())?;
+    }
+    let of_variables = variables.settings.iter().map(|(name, _, value)| (*name, value));
+    let options: Vec<_> =
+        of_variables.chain(args.others.0.iter().map(|(name, value)| (*name, value))).collect();
+    for (_, pattern) in options.iter().filter(|(name, _)| *name == INCLUDE) {
+        reader.include(pattern, None).map_err(|error| format!("--include {pattern}: {error}"))?;
+    }
+    let later: Vec<_> = options.iter().map(|(name, _)| *name).collect();
+    file::follow(reader.into_lines(), &later, settings).map_err(|error| error.to_string())
 }
 
 /// Applies the environment, then the command line. Returns the options that are ignored, each with what happens instead.
@@ -324,7 +359,7 @@ fn set(
         }
     }
     let mut ignored = Vec::new();
-    for (name, value, option) in options {
+    for (name, value, option) in options.into_iter().filter(|(name, ..)| *name != INCLUDE) {
         match settings.follow(name, &value) {
             Ok(Followed::Yes) => {}
             Ok(Followed::No { instead }) => ignored.push((option, instead)),

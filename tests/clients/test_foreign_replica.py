@@ -1,5 +1,6 @@
 """Redis and Valkey servers follow a node as their primary, and get all data of the cluster."""
 
+import re
 import subprocess
 
 import pytest
@@ -28,7 +29,8 @@ def is_online(node, count=1):
     """Whether so many servers follow a node, and all have loaded their files."""
     with node.connect() as connection:
         told = connection("INFO", "replication").decode()
-    return f"connected_slaves:{count}\r\n" in told and told.count(",state=online,") == count
+    states = re.findall(r"^slave\d+:.*,state=(\w+),", told, re.M)[:count]
+    return f"external_replicas:{count}\r\n" in told and states == ["online"] * count
 
 
 def until_back(cluster, node, times):

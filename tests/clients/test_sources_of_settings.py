@@ -2,6 +2,7 @@
 that set what only Redis has."""
 
 import subprocess
+import time
 
 import pytest
 
@@ -118,3 +119,98 @@ def test_config_set_takes_the_defaults_of_redis_and_valkey(start):
                     assert reply == "OK" or (is_fixed and "immutable" in str(reply)), (server, name, value, reply)
         for name, value in [("appendonly", "yes"), ("replica-priority", 0), ("shutdown-on-sigterm", "save")]:
             assert isinstance(here("CONFIG", "SET", name, value), ErrorReply), name
+
+
+def write(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+def test_included_files_apply_in_place_and_a_rewrite_outlasts_them(start, tmp_path):
+    files = {
+        "main.conf": f"timeout 1\nsave 900 1\ninclude {tmp_path}/*.d/*.conf\ninclude none/*.conf\nmaxclients 40\n",
+        "conf.d/10.conf": "timeout 2\nmaxclients 20\ninclude ../nested\n",
+        "conf.d/20.conf": "timeout 3\nsave 60 5\n",
+        "conf.d/.hidden.conf": "nonsense\n",
+        "nested": "timeout 9\nmaxmemory-samples 9\nuser ann on >a +ping\n",
+    }
+    write(tmp_path, files)
+    expected = {"timeout": "3", "maxclients": "40", "maxmemory-samples": "9", "save": "900 1 60 5"}
+    node = start(tmp_path / "main.conf")
+    assert settings(node, *expected) == expected
+    # The first two go back to their defaults.
+    changed = {"timeout": "0", "maxmemory-samples": "5", "save": "30 2"}
+    with node.connect() as connection:
+        assert connection("CONFIG", "SET", *(word for pair in changed.items() for word in pair)) == "OK"
+        assert connection("CONFIG", "REWRITE") == "OK"
+        once = (tmp_path / "main.conf").read_text()
+        assert connection("CONFIG", "REWRITE") == "OK"
+    assert (tmp_path / "main.conf").read_text() == once
+    assert all((tmp_path / name).read_text() == text for name, text in files.items() if name != "main.conf")
+    again = start(tmp_path / "main.conf")
+    assert settings(again, *expected) == expected | changed
+    with Connection(again.address) as connection:
+        assert connection("AUTH", "ann", "a") == "OK"
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("include a.conf", "b.conf, line 2: include a.conf: a.conf includes itself"),
+        ("include nothing.conf", "b.conf, line 2: include nothing.conf: there is no such file"),
+        ("timeout x", "b.conf, line 2: timeout x: "),
+        ("appendonly yes", "b.conf, line 2: appendonly yes: "),
+        ("rename-command KEYS", "b.conf, line 2: rename-command: it takes the name of a command"),
+        ("rename-command KEYS GET", "rename-command keys: the command get exists already"),
+    ],
+)
+def test_an_error_names_the_included_file(tmp_path, text, error):
+    write(tmp_path, {"a.conf": "include b.conf\n", "b.conf": f"# b\n{text}\n"})
+    assert error in refusal(tmp_path, "a.conf")
+
+
+def test_the_files_of_a_helm_chart_for_redis_disable_and_rename_commands(start, tmp_path):
+    renames = ['FLUSHDB ""', "flushall ''", 'GETDEL ""', "CONFIG s3cret", "INCR plus", 'NOSUCH ""']
+    master = "".join(f"rename-command {rename}\n" for rename in renames)
+    write(tmp_path, {"redis.conf": 'appendonly yes\nsave ""\n', "master.conf": master})
+    includes = ["--include", tmp_path / "redis.conf", "--include", tmp_path / "master.conf"]
+    node = start(*includes, "--appendonly", "no", "--rename-command", "KEYS", "")
+    with node.connect() as connection:
+        assert connection.pipeline([("SET", "k", 1), ("PLUS", "k"), ("S3cret", "GET", "timeout")]) == [
+            "OK",
+            2,
+            [b"timeout", b"0"],
+        ]
+        for command in [("FLUSHALL",), ("getdel", "k"), ("INCR", "k"), ("CONFIG", "GET", "port"), ("KEYS", "*")]:
+            name = command[0]
+            assert str(connection(*command)).startswith(f"ERR unknown command '{name}'")
+            assert str(connection.pipeline([("MULTI",), command, ("EXEC",)])[-1]).startswith("EXECABORT")
+            assert "Unknown Redis command" in str(connection("EVAL", "return redis.call(unpack(ARGV))", 0, *command))
+            assert connection("COMMAND", "INFO", name) == [None]
+            assert name.lower().encode() not in connection("COMMAND", "LIST")
+        assert connection("COMMAND", "COUNT") == len(connection("COMMAND"))
+        assert connection.pipeline([("MULTI",), ("plus", "k"), ("EXEC",)])[-1] == [3]
+        # The node itself still flushes when it begins to follow a server.
+        with running() as source, source.connect() as there:
+            there("SET", "theirs", 1)
+            assert connection("REPLICAOF", *source.address) == "OK"
+            deadline = time.monotonic() + PATIENCE
+            while connection("MGET", "k", "theirs") != [None, b"1"]:
+                assert time.monotonic() < deadline, node.logged()
+                time.sleep(0.02)
+    assert "rename-command nosuch: there is no such command" in node.logged() and "s3cret" not in node.logged()
+
+
+@pytest.mark.parametrize("executable", servers(), ids=lambda path: path.rsplit("/")[-1])
+def test_a_file_that_redis_has_rewritten_starts_a_node(start, tmp_path, executable):
+    file = tmp_path / "redis.conf"
+    write(tmp_path, {"redis.conf": f"include {tmp_path}/local.conf\n", "local.conf": 'rename-command DEBUG ""\n'})
+    script = tmp_path / "server"
+    script.write_text(f'#!/bin/sh\nexec {executable} {file} "$@"\n')
+    script.chmod(0o755)
+    with running(str(script)) as redis, redis.connect() as connection:
+        connection("ACL", "SETUSER", "ann", "on", ">a", "~app:*", "+@read")
+        connection("CONFIG", "SET", "maxmemory", "100mb", "save", "900 1 60 5", "notify-keyspace-events", "Ex")
+        assert connection("CONFIG", "REWRITE") == "OK"
+    assert settings(start(file), "maxmemory", "save") == {"maxmemory": str(100 << 20), "save": "900 1 60 5"}

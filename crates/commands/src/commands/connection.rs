@@ -314,6 +314,7 @@ fn reset(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
     client.speak(Resp::V2);
     client.replies = Replies::On;
     client.no_touch = false;
+    client.shared.no_evict.store(false, Relaxed);
     client.asks_for_sync = false;
     client.readonly = false;
     if std::mem::take(&mut client.monitors) {

@@ -1,17 +1,22 @@
 //! INFO: the state of the node, as lines of `name:value` in sections.
 //!
-//! The names are those of Redis, so tools that read Redis' INFO can read this one, too. Figures that have no meaning
-//! here are left out. All figures are about this node: its clients and its memory. Only the keyspace and the channels
+//! The names are those of Redis, so tools that read Redis' INFO can read this one, too. Fields that have no meaning
+//! here are [`constants`]. All figures are about this node: its clients and its memory. Only the keyspace and the channels
 //! are those of all nodes, as for DBSIZE and PUBSUB, unless a client of the cluster port asks.
+
+mod constants;
+mod keyspace;
 
 use std::{
     fmt::{self, Write as _},
     sync::atomic::Ordering,
 };
 
-use ringfort_cluster::{NodeState, ShardId};
+use ringfort_cluster::{NodeState, Shard, ShardId};
 use ringfort_protocol::{Args, Resp};
 
+pub use self::keyspace::KEYSPACE;
+use self::keyspace::Keyspace;
 use super::{
     Acl, Command, CommandError, Flags, Group, Run,
     connection::REDIS_VERSION,
@@ -19,15 +24,17 @@ use super::{
     names,
     session::{Later, SessionCx},
     snapshots::last_save,
+    wait::reachable_replicas,
 };
 use crate::{
     acl::Reason,
     clients::{Pause, PortKind},
-    config::percentile,
+    config::{Settings, percentile},
     env::process::Process,
     node::Node,
     pubsub,
-    store::{DATABASES, Role},
+    scripting::heap_bytes,
+    store::Role,
     telemetry::commandlog::Kind,
 };
 
@@ -63,6 +70,7 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Replication", replication),
     ("CPU", cpu),
     ("Hotkeys", hotkeys),
+    ("Modules", |_, _, _| Ok(())),
     (ON_DEMAND[0], commands),
     ("Errorstats", errors),
     (ON_DEMAND[1], latency),
@@ -95,6 +103,9 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
         text.push_str(&format!("# {name}\r\n"));
         let start = text.len();
         section(&mut text, cx, &process).expect("a string takes all that is written to it");
+        for (value, fields) in constants::of(name) {
+            text.extend(fields.iter().flat_map(|field| [*field, ":", *value, "\r\n"]));
+        }
         if let Some(index) = OF_KEYS.iter().position(|section| section == name) {
             own[index] = Some((start, text.len()));
         }
@@ -129,8 +140,7 @@ impl WholeInfo {
     pub fn with<'a>(&self, replies: impl Iterator<Item = &'a [u8]>) -> String {
         let (mut keyspace, mut keysizes) = (Keyspace::default(), Keysizes::default());
         for reply in replies {
-            keyspace.add(reply);
-            keysizes.add(reply.get(size_of::<Keyspace>()..).unwrap_or_default());
+            keyspace.add(reply, &mut keysizes);
         }
         let mut text = self.text.clone();
         for (own, lines) in self.own.into_iter().zip([keyspace.to_string(), keysizes.to_string()]).rev() {
@@ -141,60 +151,6 @@ impl WholeInfo {
         text
     }
 }
-
-/// Keys of each database, and how many of them have a deadline.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Keyspace([(u64, u64); DATABASES as usize]);
-
-impl Keyspace {
-    /// Those of the shards that a node serves.
-    fn of(node: &Node) -> Self {
-        let mut all = Self::default();
-        for id in (0..node.store.shards()).map(ShardId) {
-            let shard = node.store.lock(id);
-            if matches!(shard.core.role, Role::Primary | Role::Sealed) {
-                for (db, (keys, expires)) in (0..).zip(&mut all.0) {
-                    *keys += shard.len(db) as u64;
-                    *expires += u64::from(shard.core.deadlines[usize::from(db)]);
-                }
-            }
-        }
-        all
-    }
-
-    /// Adds what another node has replied to [`KEYSPACE`].
-    fn add(&mut self, figures: &[u8]) {
-        let mut numbers =
-            figures.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().unwrap_or_default()));
-        for (keys, expires) in &mut self.0 {
-            *keys += numbers.next().unwrap_or_default();
-            *expires += numbers.next().unwrap_or_default();
-        }
-    }
-}
-
-impl fmt::Display for Keyspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (db, (keys, expires)) in self.0.iter().enumerate().filter(|database| database.1.0 > 0) {
-            write!(f, "db{db}:keys={keys},expires={expires},avg_ttl=0\r\n")?;
-        }
-        Ok(())
-    }
-}
-
-/// `info.keyspace`: the keys of the shards that a node serves.
-pub static KEYSPACE: Command = Command {
-    name: "info.keyspace",
-    arity: 1,
-    flags: Flags::REPEATABLE,
-    run: Run::Node(|node, _, out| {
-        let figures = Keyspace::of(node).0.into_iter().flat_map(|(keys, expires)| [keys, expires]);
-        out.bulk(
-            &figures.flat_map(u64::to_le_bytes).chain(Keysizes::of(node).to_bytes()).collect::<Vec<u8>>(),
-        );
-    }),
-    ..Command::BASE
-};
 
 macro_rules! lines {
     ($out:ident, $($name:literal: $value:expr),* $(,)?) => {{
@@ -212,6 +168,7 @@ fn server(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "redis_version": REDIS_VERSION,
         "server_name": "ringfort",
         "ringfort_version": env!("CARGO_PKG_VERSION"),
+        "redis_build_id": &blake3::hash(env!("CARGO_PKG_VERSION").as_bytes()).to_hex()[..16],
         "redis_mode": mode,
         "os": process.os,
         "arch_bits": usize::BITS,
@@ -230,7 +187,23 @@ fn server(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "executable": process.executable,
         "config_file": config_file,
         "availability_zone": cx.node.config.load().zone.replace(['\r', '\n'], " "),
-    )
+    )?;
+    listeners(out, &cx.node.config.load())
+}
+
+/// The sockets for any client: plain TCP, Unix and TLS.
+fn listeners(out: &mut String, settings: &Settings) -> fmt::Result {
+    let binds: String = settings.bind.split_whitespace().map(|address| format!(",bind={address}")).collect();
+    if settings.port > 0 {
+        write!(out, "listener0:name=tcp{binds},port={}\r\n", settings.port)?;
+    }
+    if !settings.unixsocket.is_empty() {
+        write!(out, "listener1:name=unix,bind={}\r\n", settings.unixsocket.replace(['\r', '\n'], " "))?;
+    }
+    if settings.tls_port > 0 {
+        write!(out, "listener2:name=tls{binds},port={}\r\n", settings.tls_port)?;
+    }
+    Ok(())
 }
 
 /// 40 hexadecimal digits that are unique to this incarnation of this node.
@@ -247,14 +220,22 @@ fn clients(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         Pause::All => "all",
     };
     let recent = cx.node.clients.summary(cx.now.boot).recent;
+    let waits = cx.node.clients.waits();
     lines!(out,
         "connected_clients": cx.node.clients.len(),
+        // Redis' estimate: a connection to each other node, and one from it.
+        "cluster_connections": cx.node.topology.load().nodes.len().saturating_sub(1) * 2,
         "maxclients": cx.node.config.load().maxclients,
         "client_recent_max_input_buffer": recent.input,
         "client_recent_max_output_buffer": recent.output,
         "blocked_clients": cx.node.clients.blocked(),
         "tracking_clients": cx.node.pubsub.tracking().clients,
         "pubsub_clients": cx.node.pubsub.subscribers(),
+        "watching_clients": waits.watching_clients,
+        "clients_in_timeout_table": waits.with_timeout,
+        "total_watched_keys": waits.watched_keys,
+        "total_blocking_keys": waits.blocking_keys,
+        "total_blocking_keys_on_nokey": waits.keys_awaiting_deletion,
         "paused_actions": paused,
     )
 }
@@ -269,6 +250,12 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
     let (overhead_bytes, overhead) = allocator.overhead();
     let ratio = process.resident as f64 / used.max(1) as f64;
     let clients = cx.node.clients.summary(cx.now.boot);
+    let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
+    let (lua, (scripts, script_bytes), libraries) =
+        (heap_bytes(), cx.node.scripts.len(), cx.node.libraries.load());
+    let library_bytes: usize = libraries.all.values().map(|library| library.code.len()).sum();
+    let functions: usize = libraries.all.values().map(|library| library.functions.len()).sum();
+    let (pending_objects, freed_objects) = store.lazily_freed();
     lines!(out,
         "used_memory": used,
         "used_memory_human": human(used),
@@ -276,9 +263,11 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "used_memory_rss_human": human(process.resident),
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
+        "used_memory_peak_perc": percent(used, peak),
         "used_memory_startup": memory.startup(),
         "used_memory_overhead": used.saturating_sub(dataset),
         "used_memory_dataset": dataset,
+        "used_memory_dataset_perc": percent(dataset, used),
         "used_memory_copies": store.used_by_copies(),
         "allocator_allocated": allocator.allocated,
         "allocator_active": allocator.active,
@@ -287,6 +276,20 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "allocator_frag_bytes": fragmentation_bytes,
         "allocator_rss_ratio": format!("{overhead:.2}"),
         "allocator_rss_bytes": overhead_bytes,
+        "rss_overhead_ratio": format!("{:.2}", process.resident as f64 / allocator.resident.max(1) as f64),
+        "rss_overhead_bytes": process.resident as i64 - allocator.resident as i64,
+        "used_memory_lua": lua,
+        "used_memory_lua_human": human(lua),
+        "used_memory_vm_eval": lua,
+        "used_memory_vm_total": lua,
+        "used_memory_vm_total_human": human(lua),
+        "used_memory_scripts_eval": script_bytes,
+        "used_memory_functions": library_bytes,
+        "used_memory_scripts": script_bytes + library_bytes,
+        "used_memory_scripts_human": human((script_bytes + library_bytes) as u64),
+        "number_of_cached_scripts": scripts,
+        "number_of_functions": functions,
+        "number_of_libraries": libraries.all.len(),
         "total_system_memory": process.total_memory,
         "total_system_memory_human": human(process.total_memory),
         "maxmemory": settings.maxmemory,
@@ -295,12 +298,16 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
         "mem_fragmentation_ratio": format!("{ratio:.2}"),
         "mem_crowded_by_copies": u8::from(memory.is_crowded_by_copies()),
         "mem_replication_backlog": store.log_bytes(),
+        "mem_total_replication_buffers": store.log_bytes(),
+        "mem_not_counted_for_evict": cx.node.clients.buffered(),
         "mem_clients_slaves": clients.replicas,
         "mem_clients_normal": clients.normal,
         "mem_clients_buffers": cx.node.clients.buffered(),
         "mem_clients_budget": cx.node.client_budget(&settings).bytes,
         "mem_allocator": memory.allocator_name(),
         "lazyfree_pending_bytes": store.dropping(),
+        "lazyfree_pending_objects": pending_objects,
+        "lazyfreed_objects": freed_objects,
         "mem_fragmentation_bytes": process.resident as i64 - used as i64,
     )
 }
@@ -360,28 +367,45 @@ pub fn changes(node: &Node, of: Of) -> Vec<u64> {
 fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
     let stats = &cx.node.stats;
     let (lately, tracking) = (stats.per_second(), cx.node.pubsub.tracking());
+    let details = &stats.details;
+    let command_nanos: u64 = cx.node.tallies.sums().into_iter().map(|sum| sum.nanos).sum();
     lines!(out,
         "total_connections_received": stats.connections.get(),
         "total_commands_processed": cx.node.tallies.calls(),
         "instantaneous_ops_per_sec": lately.commands.round(),
         "total_net_input_bytes": stats.bytes_in.get(),
         "total_net_output_bytes": stats.bytes_out.get(),
+        "total_net_repl_input_bytes": details.replication_bytes_in.get(),
+        "total_net_repl_output_bytes": details.replication_bytes_out.get(),
         "instantaneous_input_kbps": format!("{:.2}", lately.bytes_in / 1024.0),
         "instantaneous_output_kbps": format!("{:.2}", lately.bytes_out / 1024.0),
+        "instantaneous_input_repl_kbps": format!("{:.2}", lately.replication_bytes_in / 1024.0),
+        "instantaneous_output_repl_kbps": format!("{:.2}", lately.replication_bytes_out / 1024.0),
         "rejected_connections": stats.connections_refused.get(),
         "sync_full": stats.copies.get(),
+        "sync_partial_ok": details.partial_syncs.get(),
+        "sync_partial_err": details.failed_partial_syncs.get(),
         "expired_keys": stats.expired.get(),
         "expired_fields": stats.expired_fields.get(),
+        "expire_cycle_cpu_milliseconds": details.expiry_nanos.get() / 1_000_000,
         "evicted_keys": stats.evicted.get(),
         "evicted_clients": stats.evicted_clients.get(),
+        "evicted_scripts": cx.node.scripts.evicted(),
         "keyspace_hits": stats.hits.get(),
         "keyspace_misses": stats.misses.get(),
         "pubsub_channels": cx.node.pubsub.len(pubsub::Kind::Channel, cx.client.door),
         "pubsub_patterns": cx.node.pubsub.len(pubsub::Kind::Pattern, cx.client.door),
         "pubsubshard_channels": cx.node.pubsub.len(pubsub::Kind::Shard, cx.client.door),
         "tracking_total_keys": tracking.keys,
+        "tracking_total_items": tracking.items,
         "tracking_total_prefixes": tracking.prefixes,
         "total_error_replies": stats.errors.get(),
+        "total_reads_processed": details.reads.get(),
+        "total_writes_processed": details.writes.get(),
+        "eventloop_cycles": details.turns.get(),
+        "eventloop_duration_cmd_sum": command_nanos / 1_000,
+        "instantaneous_eventloop_cycles_per_sec": lately.turns.round(),
+        "client_query_buffer_limit_disconnections": details.input_limit_disconnections.get(),
         "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
         "evicted_idle_ms": cx.node.store.evicted_age_ms(),
         "throttled_writes": stats.throttled.get(),
@@ -396,9 +420,9 @@ fn stats(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
     Ok(())
 }
 
-/// To clients, every node is a primary whose replicas are the Redis and Valkey servers that follow it. The copies of its
-/// shards are not servers that clients could reach. Each server gets a stream of its own, so the offset is that of the
-/// longest one; without any there is none, because each shard has its own log.
+/// Clients pass `connected_slaves` to WAIT, so it is the number of replicas that WAIT can reach. WAIT does not count the Redis
+/// and Valkey servers that follow this node, which are listed first. Each of them gets a stream of its own, so the offset is
+/// that of the longest one; without any there is none, because each shard has its own log.
 fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
     match super::server::upstream(cx) {
         None => lines!(out, "role": "master")?,
@@ -417,7 +441,14 @@ fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result
         )?,
     }
     let (longest, replicas) = cx.node.clients.replicas.list();
-    lines!(out, "connected_slaves": replicas.len())?;
+    let (topology, me) = (cx.node.topology.load(), cx.node.member());
+    let is_written_here = |shard: &&Shard| match cx.client.door {
+        PortKind::Client => true,
+        PortKind::Cluster => shard.primary == Some(me),
+        PortKind::Replica => false,
+    };
+    let reachable = reachable_replicas(&topology, topology.shards.iter().filter(is_written_here));
+    lines!(out, "connected_slaves": reachable, "external_replicas": replicas.len())?;
     for (number, (replica, position)) in replicas.iter().enumerate() {
         let (host, port) = replica.address();
         let (state, lag) = match replica.heard() {
@@ -425,6 +456,11 @@ fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result
             None => ("send_bulk", 0),
         };
         write!(out, "slave{number}:ip={host},port={port},state={state},offset={position},lag={lag}\r\n")?;
+    }
+    // Tools expect a line for each counted replica. The replicas of shards are spread over all nodes, so these lines name no
+    // address. A Redis Sentinel would also reconfigure a server that it finds here.
+    for number in replicas.len()..reachable {
+        write!(out, "slave{number}:ip=0.0.0.0,port=0,state=online,offset={longest},lag=0\r\n")?;
     }
     lines!(out,
         "master_failover_state": "no-failover",
@@ -434,6 +470,7 @@ fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result
         "second_repl_offset": -1,
         "repl_backlog_active": u8::from(cx.node.topology.load().nodes.len() > 1),
         "repl_backlog_size": cx.node.config.load().log_budget,
+        "repl_backlog_histlen": cx.node.store.log_bytes(),
     )
 }
 
@@ -505,9 +542,8 @@ fn keyspace(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
 fn ringfort(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
     let (stats, topology, me) = (&cx.node.stats, cx.node.topology.load(), cx.node.member());
     let alive = topology.nodes.values().filter(|node| node.state == NodeState::Alive);
-    let shards = |wanted: &dyn Fn(&ringfort_cluster::Shard) -> bool| {
-        topology.shards.iter().filter(|shard| wanted(shard)).count()
-    };
+    let shards =
+        |wanted: &dyn Fn(&Shard) -> bool| topology.shards.iter().filter(|shard| wanted(shard)).count();
     lines!(out,
         "node_id": me.node,
         "node_incarnation": me.incarnation,
@@ -565,13 +601,14 @@ mod tests {
     fn servers_that_follow_are_listed_as_replicas() {
         let node = node();
         let mut asker = Asker::new(&node, PortKind::Client);
-        assert!(asker.run("INFO replication").contains(" connected_slaves:0 master_failover_state"));
+        assert!(asker.run("INFO replication").contains(" external_replicas:0 master_failover_state"));
         assert_eq!(asker.run("ROLE"), "*3 $6 master :0 *0 ");
         let mut server = Asker::new(&node, PortKind::Client);
         server.run("REPLCONF listening-port 7001 capa eof");
         server.run("PSYNC ? -1");
-        let listed =
-            |state: &str| format!(" connected_slaves:1 slave0:ip=127.0.0.1,port=7001,state={state} ");
+        let listed = |state: &str| {
+            format!(" connected_slaves:0 external_replicas:1 slave0:ip=127.0.0.1,port=7001,state={state} ")
+        };
         assert!(asker.run("INFO replication").contains(&listed("send_bulk,offset=0,lag=0")));
         node.clients.replicas.get(server.client.shared.id).unwrap().note_sent(50);
         server.run("REPLCONF ACK 42");

@@ -18,8 +18,8 @@ const LINES: [(Kind, &str); 5] = [
     (Kind::Hash, "hashes_items"),
 ];
 
-/// The bytes of one count in a message: its three indices, and the number of keys.
-const ENTRY_BYTES: usize = 11;
+/// The bytes of one count in a message: its three indices, and the number of keys. Unknown indices are ignored.
+pub(super) const ENTRY_BYTES: usize = 11;
 
 /// Numbers of keys by database, index in [`LINES`], and bits of their length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 
 use std::str;
 
+use ringfort_cluster::ShardId;
 use ringfort_protocol::Args;
 
 use super::{
@@ -18,6 +19,7 @@ use crate::{
         replicas::{Course, Introduction},
     },
     env::random,
+    node::Node,
 };
 
 pub(super) const COMMANDS: &[Command] = &[REPLCONF, PSYNC, SYNC];
@@ -129,22 +131,43 @@ fn synchronize(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandErro
     });
     if let Some((backlog, from)) = found {
         let reply = format!("+CONTINUE {}\r\n", backlog.stream);
+        cx.node.stats.details.partial_syncs.add(1);
         return follow(cx, reply, Course::GoesOn(backlog, from));
     }
+    cx.node.stats.details.failed_partial_syncs.add(u64::from(args.at(1) != b"?"));
     let stream: String = random::bytes::<20>().iter().map(|byte| format!("{byte:02x}")).collect();
     follow(cx, format!("+FULLRESYNC {stream} 0\r\n"), Course::Anew(stream))
 }
 
-fn follow(cx: &mut SessionCx<'_>, reply: String, course: Course) -> Result<(), CommandError> {
-    let said = cx.client.introduction.as_deref().cloned().unwrap_or_default();
-    if !said.knows_marks {
-        let text = "ERR The RDB file is streamed without a known length: the replica must send REPLCONF capa eof first";
-        return Err(CommandError::other(text));
-    }
+/// The shards that a node is primary of.
+fn own_shards(node: &Node) -> Box<[ShardId]> {
+    let topology = node.topology.load();
+    let own =
+        topology.shards().filter(|(_, shard)| shard.primary.is_some_and(|primary| primary.node == node.id));
+    own.map(|(id, _)| id).collect()
+}
+
+/// Fixes the shards that a later SYNC of this connection gets to those that CLUSTER NODES shows now.
+///
+/// `redis-cli --cluster backup` first asks all nodes for their slots, and then fetches one file after the other. A shard that
+/// moves in between must still be in exactly one file.
+pub(super) fn pin_shards(cx: &mut SessionCx<'_>) {
     if cx.client.door == PortKind::Cluster {
-        return Err(CommandError::other(
-            "ERR Each node sends the data of the whole cluster: replicate from one node, on its client port",
-        ));
+        cx.client.introduction.get_or_insert_default().shards = Some(own_shards(cx.node));
+    }
+}
+
+fn follow(cx: &mut SessionCx<'_>, reply: String, course: Course) -> Result<(), CommandError> {
+    let mut said = cx.client.introduction.as_deref().cloned().unwrap_or_default();
+    if cx.client.door == PortKind::Cluster {
+        // Shards move between nodes, so the streams of several nodes would have gaps after a reconnect.
+        if !said.wants_file_only && (said.knows_marks || !reply.is_empty()) {
+            return Err(CommandError::other(
+                "ERR This port sends only backup files: replicate from one node, on its client port",
+            ));
+        }
+        said.wants_file_only = true;
+        said.shards.get_or_insert_with(|| own_shards(cx.node));
     }
     if cx.client.monitors || cx.client.subscriptions > 0 || cx.client.tracking.is_some() {
         return Err(CommandError::other(
@@ -173,7 +196,6 @@ mod tests {
     fn a_server_introduces_itself_and_follows() {
         let node = node();
         let mut server = Asker::new(&node, PortKind::Client);
-        assert!(server.run("PSYNC ? -1").starts_with("-ERR The RDB file is streamed without a known length"));
         for command in ["REPLCONF listening-port 7001 ip-address db.example", "REPLCONF capa eof capa psync2"]
         {
             assert_eq!(server.run(command), "+OK ");

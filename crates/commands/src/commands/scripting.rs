@@ -8,7 +8,10 @@ use super::{
     Acl, Command, CommandError, Flags, Group, KeyFlags, KeySpec, Run, full_name, help, named, parse,
     transactions::request::Call,
 };
-use crate::scripting::Sha;
+use crate::{
+    node::Node,
+    scripting::{Sha, declares_no_writes},
+};
 
 pub(super) const COMMANDS: &[Command] = &[
     EVAL,
@@ -138,6 +141,21 @@ impl Command {
         let is_script = matches!(self.run, Run::Script(_)) && !self.flags.has(Flags::READONLY);
         is_script || self.flags.has(Flags::WRITE)
     }
+
+    /// Whether it runs a script or function with the flag `no-writes`. A script that this node does not know may write.
+    pub fn runs_no_writes_script(&self, args: Args<'_>, node: &Node) -> bool {
+        let Run::Script(kind) = self.run else { return false };
+        let name = args.at(1);
+        match kind {
+            Script::Text => declares_no_writes(name),
+            Script::Sha => Sha::parse(name)
+                .and_then(|sha| node.scripts.get(&sha))
+                .is_some_and(|text| declares_no_writes(&text)),
+            Script::Function => {
+                node.libraries.load().function(name).is_some_and(|(_, function)| function.flags.no_writes)
+            }
+        }
+    }
 }
 
 /// What is run, by the first argument.
@@ -249,10 +267,13 @@ pub struct Rules {
     pub ignores_memory: bool,
 }
 
+/// The error for a command that does not exist, or that `rename-command` hides.
+pub const UNKNOWN_IN_SCRIPT: CommandError =
+    CommandError::other("ERR Unknown Redis command called from script");
+
 /// The command that a script wants to run in a database, if it may.
 pub fn called<'a>(args: Args<'a>, db: u8, rules: Rules) -> Result<Call<'a>, CommandError> {
-    let command =
-        named(args).map_err(|_| CommandError::other("ERR Unknown Redis command called from script"))?;
+    let command = named(args).map_err(|_| UNKNOWN_IN_SCRIPT)?;
     if !command.takes(args.len()) {
         let text = "ERR Wrong number of args calling Redis command from script";
         return Err(CommandError::other(text));

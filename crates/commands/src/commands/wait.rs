@@ -1,7 +1,7 @@
 //! The declaration of WAIT, and of the internal commands by which nodes ask each other what replicas have. The router runs
 //! those that block.
 
-use ringfort_cluster::{Epoch, Offset, ShardId, Topology, codec};
+use ringfort_cluster::{Epoch, Offset, Shard, ShardId, Topology, codec};
 use ringfort_protocol::Args;
 
 use super::{Acl, Command, CommandError, Flags, Group, Reply, Run};
@@ -73,6 +73,26 @@ fn is_confirmed(node: &Node, topology: &Topology, position @ (id, epoch, offset)
     let mut replicas = agreed.replicas.iter().map(|replica| topology.alive(replica));
     let has_it = |member: Option<_>| member.and_then(|member| core.acks.of(member)) >= Some(offset);
     serves && !is_lost(topology, position) && replicas.all(has_it)
+}
+
+/// The number of replicas that placement keeps of each shard.
+pub fn replicas_kept(topology: &Topology) -> usize {
+    let wanted = usize::from(topology.settings.replicas);
+    let nodes = topology.nodes.values().filter(|node| node.accepts_shards()).take(wanted + 1).count();
+    // If no node accepts shards, nothing moves.
+    nodes.checked_sub(1).unwrap_or(wanted)
+}
+
+/// The number of replicas that WAIT can reach after a write to any of these shards.
+pub(super) fn reachable_replicas<'t>(topology: &Topology, shards: impl Iterator<Item = &'t Shard>) -> usize {
+    let replicas = |shard: &Shard| {
+        shard
+            .in_sync
+            .iter()
+            .filter(|member| shard.primary != Some(**member) && topology.is_alive(**member))
+            .count()
+    };
+    shards.map(replicas).min().unwrap_or(0).min(replicas_kept(topology))
 }
 
 /// Whether a write is not known to be part of its shard's history: it is lost, or its epoch is forgotten. A write of an

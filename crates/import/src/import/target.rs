@@ -97,10 +97,10 @@ impl Target {
 
 /// Whether the cluster evicts keys when it has no memory left.
 pub(super) fn evicts(connection: &mut Connection) -> Result<bool, Error> {
-    let BytesFrame::Array(policy) = connection.call(&["CONFIG", "GET", "maxmemory-policy"])? else {
-        return Ok(false);
-    };
-    Ok(policy.get(1).is_some_and(|policy| *policy != BytesFrame::BulkString("noeviction".into())))
+    // INFO, because `rename-command` often disables CONFIG.
+    let info = connection.text(&["INFO", "memory"])?;
+    let policy = info.lines().find_map(|line| line.strip_prefix("maxmemory_policy:"));
+    Ok(policy.is_some_and(|policy| policy != "noeviction"))
 }
 
 fn status(connection: &mut Connection) -> Result<Status, Error> {

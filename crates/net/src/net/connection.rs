@@ -213,6 +213,7 @@ impl Connection {
         if was_full {
             let mut sent = 0;
             self.note_sent(unsent.send(&mut sent, |pieces| self.writes.probe(pieces)));
+            self.shared.activity.count_sent(sent);
             of.router.borrow_mut().count_sent(sent);
         }
         unsent.tick(&of.node.clients.ledger.loans);
@@ -363,6 +364,7 @@ impl Connection {
             let now = router.now().boot;
             router.set_arrival(of.stalls.arrival(now, self.shared.active.load(Ordering::Relaxed)));
             self.shared.active.store(now, Ordering::Relaxed);
+            self.shared.activity.count_received(came as u64);
             if input.is_empty() {
                 if let Some(batch) = parsed {
                     router.preload_batch(batch);
@@ -403,6 +405,7 @@ impl Connection {
                 // If it were only left unread, nobody would notice when the client goes.
                 let (client, bytes) = (&self.shared.peer, input.len());
                 tracing::warn!(%client, bytes, "closed a blocked client that sent too much data");
+                of.node.stats.details.input_limit_disconnections.add(1);
                 self.shared.kill();
             }
             // It is only set here, since replies of earlier runs may still be unsent.

@@ -799,13 +799,17 @@ impl EventLoop {
         }
         let serves = self.router.borrow_mut().end_turn();
         let mut spare = self.spare.borrow_mut();
-        let mut bytes_out = 0;
+        let (mut bytes_out, mut writes) = (0, 0);
         for whom in owed.drain(..) {
             match whom {
                 Unsent::Client(client) => {
                     client.dirty.set(false);
                     if !self.held.keep(&client, serves) {
-                        client.flush(self, serves, &mut bytes_out, &mut spare);
+                        let mut sent = 0;
+                        client.flush(self, serves, &mut sent, &mut spare);
+                        client.shared.activity.count_sent(sent);
+                        bytes_out += sent;
+                        writes += u64::from(sent > 0);
                     }
                     self.account(&client);
                 }
@@ -823,6 +827,7 @@ impl EventLoop {
         let mut router = self.router.borrow_mut();
         router.count_sent(bytes_out);
         router.measure_responses();
+        router.count_turn(writes);
         for (link, peer) in self.links.borrow().iter().zip(0..) {
             link.flush(&mut router, peer);
         }

@@ -8,7 +8,7 @@ use std::{
     ops::{Add, Sub},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicI32, AtomicIsize, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicI32, AtomicIsize, AtomicU32, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -34,6 +34,8 @@ pub struct Usage {
     pub transaction: usize,
     /// The number of commands queued since MULTI; `None` outside a transaction.
     pub queued: Option<usize>,
+    /// The number of watched keys.
+    pub watched: usize,
     /// Replies and messages that wait to be sent, without those that are still in the mailbox.
     pub output: usize,
     /// Messages in the mailbox.
@@ -61,6 +63,7 @@ pub struct Buffers {
     requests: AtomicUsize,
     transaction: AtomicUsize,
     queued: AtomicI32,
+    watched: AtomicU32,
     output: AtomicUsize,
     mail: AtomicUsize,
     total: AtomicUsize,
@@ -71,8 +74,8 @@ impl Default for Buffers {
     fn default() -> Self {
         let (input, input_capacity, requests, transaction, output, mail, total, budgeted) =
             Default::default();
-        let queued = AtomicI32::new(-1);
-        Self { input, input_capacity, requests, transaction, queued, output, mail, total, budgeted }
+        let (queued, watched) = (AtomicI32::new(-1), AtomicU32::new(0));
+        Self { input, input_capacity, requests, transaction, queued, watched, output, mail, total, budgeted }
     }
 }
 
@@ -84,6 +87,7 @@ impl Buffers {
         self.requests.store(usage.requests, Relaxed);
         self.transaction.store(usage.transaction, Relaxed);
         self.queued.store(usage.queued.map_or(-1, |count| count as i32), Relaxed);
+        self.watched.store(usage.watched as u32, Relaxed);
         self.output.store(usage.output, Relaxed);
         self.mail.store(usage.mail, Relaxed);
         self.total.store(usage.total(), Relaxed);
@@ -113,6 +117,11 @@ impl Buffers {
     /// The number of commands queued since MULTI, or -1: `multi`.
     pub fn queued(&self) -> i32 {
         self.queued.load(Relaxed)
+    }
+
+    /// See [`Usage::watched`]: `watch`.
+    pub fn watched(&self) -> usize {
+        self.watched.load(Relaxed) as usize
     }
 
     /// See [`Usage::output`].

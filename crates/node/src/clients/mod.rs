@@ -1,5 +1,6 @@
 //! Connections of clients: what the server knows of each, and the list of all.
 
+pub mod activity;
 pub mod backlog;
 pub mod browsers;
 pub mod buffers;
@@ -25,6 +26,7 @@ use ringfort_protocol::Resp;
 
 pub use self::endpoint::Endpoint;
 use self::{
+    activity::{Activity, Wait},
     browsers::Browsers,
     buffers::{Buffers, Ledger},
     ids::Ids,
@@ -215,6 +217,12 @@ impl Client {
         }
     }
 
+    /// Publishes the flags that `CLIENT LIST` shows.
+    pub fn publish_flags(&self) {
+        self.shared.no_touch.store(self.no_touch, Ordering::Relaxed);
+        self.shared.readonly.store(self.readonly, Ordering::Relaxed);
+    }
+
     /// Chooses the version of the protocol.
     pub fn speak(&mut self, resp: Resp) {
         self.resp3 = resp == Resp::V3;
@@ -237,6 +245,8 @@ pub struct Shared {
     pub fd: i32,
     /// When it last sent something, by `Clock::boot`.
     pub active: AtomicU64,
+    /// Its commands and bytes so far.
+    pub activity: Activity,
     /// The sizes of its buffers.
     pub buffers: Buffers,
     /// The database it has selected.
@@ -247,6 +257,10 @@ pub struct Shared {
     pub resp: AtomicU8,
     /// It is exempt from being closed for memory: CLIENT NO-EVICT.
     pub no_evict: AtomicBool,
+    /// A copy of [`Client::no_touch`].
+    pub no_touch: AtomicBool,
+    /// A copy of [`Client::readonly`].
+    pub readonly: AtomicBool,
     /// It watches what others run: MONITOR.
     pub watches: AtomicBool,
     /// It listens to channels.
@@ -268,8 +282,8 @@ pub struct Shared {
     texts: Mutex<Texts>,
 }
 
-// With the two counters of its `Arc`, it fits into a size class of the allocator; the next one has 384 bytes.
-const _: () = assert!(size_of::<Shared>() + 16 <= 320);
+// With the two counters of its `Arc`, it fits into a size class of the allocator; the next one has 448 bytes.
+const _: () = assert!(size_of::<Shared>() + 16 <= 384);
 
 /// The texts that a client has set about itself, and its last command.
 #[derive(Clone, Debug, Default)]
@@ -282,6 +296,8 @@ pub struct Texts {
     pub lib_ver: Box<str>,
     /// The last command, in full.
     pub command: &'static str,
+    /// What its last blocking command waits for.
+    pub wait: Wait,
 }
 
 /// What [`Shared::blocked`] holds.
@@ -300,11 +316,14 @@ impl Shared {
             since: now,
             fd,
             active: AtomicU64::new(now),
+            activity: Activity::default(),
             buffers: Buffers::default(),
             db: AtomicU8::new(0),
             user: AtomicU64::new(UserId::DEFAULT.0),
             resp: AtomicU8::new(2),
             no_evict: AtomicBool::new(false),
+            no_touch: AtomicBool::new(false),
+            readonly: AtomicBool::new(false),
             watches: AtomicBool::new(false),
             subscribes: AtomicBool::new(false),
             replicates: AtomicBool::new(false),

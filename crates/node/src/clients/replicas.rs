@@ -8,6 +8,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use ringfort_cluster::ShardId;
+
 use super::{Shared, backlog::Backlog, mailbox::Mailbox};
 use crate::runtime::lock::lock;
 
@@ -31,6 +33,8 @@ pub struct Introduction {
     pub leaves_out_keys: bool,
     /// It wants no functions in the file.
     pub leaves_out_functions: bool,
+    /// The shards that it gets; `None`: all.
+    pub shards: Option<Box<[ShardId]>>,
 }
 
 impl Introduction {

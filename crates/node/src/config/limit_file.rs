@@ -110,15 +110,11 @@ impl Config {
         Ok(())
     }
 
-    /// Records the limit in the text that `CONFIG REWRITE` has written, so that the next start does not take it for an
+    /// Records the limit in the lines that `CONFIG REWRITE` has written, so that the next start does not take it for an
     /// operator's change. Waits for the disk.
-    pub(super) fn note_rewritten(&self, text: &str) -> io::Result<()> {
+    pub(super) fn note_rewritten(&self, lines: Vec<file::Line>) -> io::Result<()> {
         let Some(file) = self.limit_file.as_ref().filter(|file| !file.is_option) else { return Ok(()) };
-        let mut at_start = Settings::default();
-        // The node does not start with a file that has a bad line, so fixing that file counts as a change.
-        if file::apply(text, &mut at_start).is_ok() {
-            lock(&file.state).given = given(&at_start);
-        }
+        lock(&file.state).given = given(&file::settings_of(lines));
         self.save_limit()
     }
 }

@@ -11,12 +11,14 @@ mod client_budget;
 pub mod directives;
 mod durability;
 pub mod file;
+pub mod include;
 mod inert;
 mod limit_file;
 mod limits;
 mod maxmemory;
 mod output_limits;
 pub mod redis;
+mod renames;
 mod save_points;
 mod secrets;
 mod value;
@@ -39,6 +41,7 @@ pub use self::{
     limit_file::LimitFile,
     limits::Limits,
     output_limits::OutputLimits,
+    renames::Renames,
     save_points::SavePoints,
     secrets::{Known, Secrets},
     value::{AdminAuth, Allowed, ReplicaReads, bytes, percentile},
@@ -275,6 +278,8 @@ pub struct Settings {
     pub masteruser: String,
     /// The user's password; empty: none is needed.
     pub masterauth: String,
+    /// The commands that `rename-command` has renamed or disabled, at start.
+    pub renames: Renames,
     /// The directives that were given at start.
     pub given: Vec<&'static str>,
     /// The values that were given for directives without effect.
@@ -379,6 +384,7 @@ impl Default for Settings {
             source: String::new(),
             masteruser: String::new(),
             masterauth: String::new(),
+            renames: Renames::default(),
             given: Vec::new(),
             inert: BTreeMap::new(),
         }
@@ -416,7 +422,7 @@ pub enum Followed {
 /// The names of all directives that a node takes at start, sorted: its own, and those of Redis and Valkey.
 pub fn names() -> Vec<&'static str> {
     let own = directives::DIRECTIVES.iter().flat_map(Directive::names);
-    let mut names: Vec<_> = own.chain(redis::names()).chain(["user"]).collect();
+    let mut names: Vec<_> = own.chain(redis::names()).chain(["include", "rename-command", "user"]).collect();
     names.sort_unstable();
     names.dedup();
     names
@@ -559,9 +565,10 @@ impl Config {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        let text = file::rewritten(&text, &self.load(), users);
+        let text = file::rewritten(file, &text, &self.load(), users).map_err(io::Error::other)?;
+        let lines = file::read(file, &text).map_err(io::Error::other)?;
         files::replace(file, &text)?;
-        self.note_rewritten(&text)
+        self.note_rewritten(lines)
     }
 
     /// Sorts a change of several directives by whom it is for, if it can be made.
@@ -740,6 +747,12 @@ impl Settings {
     pub fn follow(&mut self, name: &str, text: &str) -> Result<Followed, Refused> {
         if name.eq_ignore_ascii_case("user") {
             self.users.push(text.into());
+            return Ok(Followed::Yes);
+        }
+        if name.eq_ignore_ascii_case("rename-command") {
+            if !text.is_empty() {
+                self.renames.add(text).map_err(|why| Refused::bad(name, &why))?;
+            }
             return Ok(Followed::Yes);
         }
         let Err(refused) = self.set_at_start(name, text) else { return Ok(Followed::Yes) };

@@ -46,7 +46,7 @@ pub(super) fn is_immutable(name: &str) -> bool {
 
 /// Whether `CONFIG SET` does not know this directive, in Redis and Valkey too.
 pub(super) fn is_for_files(name: &str) -> bool {
-    ["include", "loadmodule", "rename-command"].contains(&name)
+    name == "loadmodule"
 }
 
 /// Name, which values promise nothing, and what to say of the others.
@@ -94,10 +94,8 @@ const PROMISES: &[Promise] = &[
     ),
     ("databases", is_sixteen_or_less, "there are 16 databases"),
     ("import-mode", is_no, "import mode is not supported"),
-    ("include", is_empty, "include is not supported: put all directives into one file"),
     ("loadmodule", is_empty, "modules are not supported"),
     ("rdma-port", is_zero, "RDMA is not supported"),
-    ("rename-command", is_empty, "commands cannot be renamed"),
     ("replica-announce-ip", is_empty, "set announce-host"),
     ("replica-announce-port", is_zero, ANNOUNCE),
     ("replicaof", is_nobody, FOLLOW),

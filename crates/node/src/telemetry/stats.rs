@@ -39,6 +39,46 @@ pub struct PeerTraffic {
     pub sent: Counter,
 }
 
+/// The counters that only INFO shows. They have no metric.
+#[derive(Debug, Default)]
+pub struct Details {
+    /// Turns of all event loops.
+    pub turns: Counter,
+    /// Reads from the sockets of clients.
+    pub reads: Counter,
+    /// Writes to the sockets of clients.
+    pub writes: Counter,
+    /// Clients that were closed because their input exceeded its limit.
+    pub input_limit_disconnections: Counter,
+    /// Bytes that were received from the primaries of shards.
+    pub replication_bytes_in: Counter,
+    /// Bytes that were sent to the replicas of shards, and to PSYNC servers.
+    pub replication_bytes_out: Counter,
+    /// Partial syncs of external replicas that were accepted.
+    pub partial_syncs: Counter,
+    /// Requests for a partial sync that led to a full sync.
+    pub failed_partial_syncs: Counter,
+    /// Nanoseconds spent on active expiry.
+    pub expiry_nanos: Counter,
+}
+
+impl Details {
+    fn reset(&self) {
+        let all = [
+            &self.turns,
+            &self.reads,
+            &self.writes,
+            &self.input_limit_disconnections,
+            &self.replication_bytes_in,
+            &self.replication_bytes_out,
+            &self.partial_syncs,
+            &self.failed_partial_syncs,
+            &self.expiry_nanos,
+        ];
+        all.into_iter().for_each(Counter::reset);
+    }
+}
+
 macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident;)*) => {
         /// The counters of a node.
@@ -51,6 +91,8 @@ macro_rules! stats {
             pub response_times: ResponseTimes,
             /// Shared with the connections to other nodes.
             pub peer_traffic: Arc<PeerTraffic>,
+            /// The counters that have no metric.
+            pub details: Details,
             rates: Mutex<Rates>,
         }
 
@@ -62,6 +104,7 @@ macro_rules! stats {
                 self.response_times.reset();
                 self.peer_traffic.received.reset();
                 self.peer_traffic.sent.reset();
+                self.details.reset();
             }
 
             /// All counters, with what they are called here.
@@ -136,12 +179,18 @@ pub struct PerSecond {
     pub bytes_out: f64,
     /// Requests of other nodes' clients.
     pub served_for_peers: f64,
+    /// Turns of all event loops.
+    pub turns: f64,
+    /// Bytes that were received from the primaries of shards.
+    pub replication_bytes_in: f64,
+    /// Bytes that were sent to replicas.
+    pub replication_bytes_out: f64,
 }
 
 #[derive(Debug, Default)]
 struct Rates {
-    last: Option<(u64, [u64; 4])>,
-    samples: [[f64; 4]; SAMPLES],
+    last: Option<(u64, [u64; 7])>,
+    samples: [[f64; 7]; SAMPLES],
     next: usize,
 }
 
@@ -149,7 +198,15 @@ impl Stats {
     /// Takes a sample for [`Stats::per_second`]. `now` is `Clock::boot`, and `commands` how many commands there were so
     /// far. Call it some times a second.
     pub fn sample(&self, now: u64, commands: u64) {
-        let counts = [commands, self.bytes_in.get(), self.bytes_out.get(), self.served_for_peers.get()];
+        let counts = [
+            commands,
+            self.bytes_in.get(),
+            self.bytes_out.get(),
+            self.served_for_peers.get(),
+            self.details.turns.get(),
+            self.details.replication_bytes_in.get(),
+            self.details.replication_bytes_out.get(),
+        ];
         let mut rates = lock(&self.rates);
         let Some((then, before)) = rates.last.replace((now, counts)) else { return };
         let seconds = now.saturating_sub(then) as f64 / 1e9;
@@ -166,7 +223,15 @@ impl Stats {
     pub fn per_second(&self) -> PerSecond {
         let rates = lock(&self.rates);
         let mean = |i: usize| rates.samples.iter().map(|sample| sample[i]).sum::<f64>() / SAMPLES as f64;
-        PerSecond { commands: mean(0), bytes_in: mean(1), bytes_out: mean(2), served_for_peers: mean(3) }
+        PerSecond {
+            commands: mean(0),
+            bytes_in: mean(1),
+            bytes_out: mean(2),
+            served_for_peers: mean(3),
+            turns: mean(4),
+            replication_bytes_in: mean(5),
+            replication_bytes_out: mean(6),
+        }
     }
 }
 

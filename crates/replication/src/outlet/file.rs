@@ -1,6 +1,16 @@
-//! The file with all keys, which is sent while it is written.
+//! The file with all keys.
+//!
+//! A server that has sent `REPLCONF capa eof` gets the file while it is written, followed by a mark. Any other client needs
+//! the length first, so its file goes through the disk. Memory usage is the same in both cases.
 
-use std::io::{self, Write};
+use std::{
+    convert::Infallible,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::Path,
+    time::Duration,
+};
 
 use super::{FILE_UNREAD_LIMIT, Outlet, SIGN_NS, UNBOUNDED, mark};
 use crate::{
@@ -12,6 +22,12 @@ use crate::{
 
 /// How many keys are written before the server's reading is looked at again.
 const KEYS_AT_ONCE: usize = 256;
+
+/// Bytes that are read from the disk at a time.
+const CHUNK: usize = 256 << 10;
+
+/// How often a server that waits for the length of the file gets a newline.
+const NEWLINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends what is written to it.
 struct ToServer<'o>(&'o Outlet);
@@ -28,17 +44,66 @@ impl Write for ToServer<'_> {
 }
 
 impl Outlet {
-    /// Sends the file, between the mark that announces its end and that end.
-    pub(super) async fn send_file(&self, libraries: &Libraries) {
+    /// Sends the file in the form that the server understands.
+    pub(super) async fn send_file(&self, libraries: &Libraries) -> io::Result<()> {
+        if !self.replica().introduction.knows_marks {
+            return self.send_with_length(libraries).await;
+        }
         let mark = mark();
         self.post(format!("$EOF:{mark}\r\n").into_bytes(), UNBOUNDED);
-        let written = self.write_file(libraries).await;
-        written.expect("a mailbox takes all that is written to it");
+        self.write_file(ToServer(self), libraries).await?;
         self.post(mark.into_bytes(), UNBOUNDED);
+        Ok(())
     }
 
-    async fn write_file(&self, libraries: &Libraries) -> io::Result<()> {
-        let mut file = Writer::new(ToServer(self));
+    /// Sends the length of the file, and then the file.
+    async fn send_with_length(&self, libraries: &Libraries) -> io::Result<()> {
+        let spooled = tokio::select! {
+            spooled = self.spool(libraries) => spooled,
+            never = self.send_newlines() => match never {},
+        };
+        let (file, length) = match spooled {
+            Ok(spooled) => spooled,
+            Err(error) => {
+                let reply =
+                    format!("-ERR cannot write the RDB file into the data directory: {}\r\n", error.kind());
+                self.post(reply.into_bytes(), UNBOUNDED);
+                self.until_all_read().await;
+                return Err(error);
+            }
+        };
+        self.post(format!("${length}\r\n").into_bytes(), UNBOUNDED);
+        for offset in (0..length).step_by(CHUNK) {
+            let mut chunk = vec![0; (length - offset).min(CHUNK as u64) as usize];
+            file.read_exact_at(&mut chunk, offset)?;
+            self.post(chunk, UNBOUNDED);
+            self.until_read(FILE_UNREAD_LIMIT).await;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Writes the file into the data directory, and returns it with its length. It has no name, so it disappears with its
+    /// handle, even after a crash.
+    async fn spool(&self, libraries: &Libraries) -> io::Result<(File, u64)> {
+        let path = Path::new(&self.node.config.load().data_dir).join(format!("sync-{}.tmp", mark()));
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        fs::remove_file(&path)?;
+        self.write_file(&file, libraries).await?;
+        let length = file.metadata()?.len();
+        Ok((file, length))
+    }
+
+    /// Keeps the connection alive while the server waits for the length.
+    async fn send_newlines(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(NEWLINE_INTERVAL).await;
+            self.post(b"\n".to_vec(), UNBOUNDED);
+        }
+    }
+
+    async fn write_file(&self, out: impl Write, libraries: &Libraries) -> io::Result<()> {
+        let mut file = Writer::new(out);
         file.fact("redis-ver", REDIS_VERSION)?;
         file.fact("redis-bits", "64")?;
         let replica = self.replica();
@@ -48,7 +113,8 @@ impl Outlet {
         }
         file.flush()?;
         if !wants.leaves_out_keys {
-            for _ in 0..self.node.store.shards() {
+            let wanted = self.shards.borrow().wanted();
+            for _ in 0..wanted {
                 let shard = self.next_copy(&mut file).await?;
                 self.write_shard(&mut file, &shard).await?;
                 self.shards.borrow_mut().note_written();
@@ -60,7 +126,7 @@ impl Outlet {
     }
 
     /// The next shard that was copied.
-    async fn next_copy(&self, file: &mut Writer<ToServer<'_>>) -> io::Result<Box<Shard>> {
+    async fn next_copy(&self, file: &mut Writer<impl Write>) -> io::Result<Box<Shard>> {
         loop {
             let copied = self.copied.notified();
             if let Some(shard) = self.shards.borrow_mut().copied.pop_front() {
@@ -76,7 +142,7 @@ impl Outlet {
         }
     }
 
-    async fn write_shard(&self, file: &mut Writer<ToServer<'_>>, shard: &Shard) -> io::Result<()> {
+    async fn write_shard(&self, file: &mut Writer<impl Write>, shard: &Shard) -> io::Result<()> {
         let mut next = Some(Position { slot: shard.slots().start, db: 0, hash: 0 });
         while let Some(from) = next {
             let mut written = Ok(());

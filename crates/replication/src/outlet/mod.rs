@@ -3,7 +3,8 @@
 //! Such a server expects one file with all keys, and then one stream of writes. The data of a cluster has a log for each
 //! shard instead. So an outlet follows all shards, as replicas do, by a connection to each node, and joins what comes:
 //!
-//! 1. Each shard is copied, a few at a time, and written into the file ([`file`]). The file is sent as it is written.
+//! 1. Each shard is copied, a few at a time, and written into the file ([`file`]). The file is sent as it is written,
+//!    or through a temporary file if the server needs its length first.
 //! 2. From then on, the records of the shard's log become commands of the stream ([`translate`]). They wait until the
 //!    server has loaded the file.
 //!
@@ -160,7 +161,10 @@ fn run(node: Arc<Node>, bus: Arc<Bus>, replica: Arc<Replica>) -> io::Result<()> 
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default())?;
     let wants = &replica.introduction;
-    let shards = Shards::new(Arc::clone(&node), !wants.leaves_out_keys, !wants.wants_file_only);
+    let mut shards = Shards::new(Arc::clone(&node), !wants.leaves_out_keys, !wants.wants_file_only);
+    if let Some(wanted) = &wants.shards {
+        shards.keep_only(wanted);
+    }
     let outlet = Rc::new(Outlet {
         shards: RefCell::new(shards),
         node,
@@ -201,7 +205,13 @@ impl Outlet {
             self.backlog.replace(Some(backlog));
         }
         tokio::select! {
-            () = self.send_all() => tracing::info!(replica = %peer, "an external replica has received its RDB file"),
+            sent = self.send_all() => match sent {
+                Ok(()) => tracing::info!(replica = %peer, "an external replica has received its RDB file"),
+                Err(error) => tracing::warn!(
+                    replica = %peer, %error,
+                    "closed an external replica: cannot keep its RDB file in the data directory"
+                ),
+            },
             () = self.failure.notified() => {
                 if let Some(why) = self.failed.get() {
                     tracing::warn!(
@@ -293,28 +303,29 @@ impl Outlet {
     }
 
     /// Sends the file, and then writes for as long as the server wants them.
-    async fn send_all(&self) {
+    async fn send_all(&self) -> io::Result<()> {
         let libraries = self.node.libraries.load();
-        self.send_file(&libraries).await;
+        self.send_file(&libraries).await?;
         if self.replica().introduction.wants_file_only {
-            // What the event loop has just taken for the socket is counted a moment later.
-            for _ in 0..2 {
-                self.until_read(0).await;
-                tokio::time::sleep(LOOK).await;
-            }
-            return self.until_read(0).await;
-        }
-        // The server finds the end of the file only if nothing follows before it has loaded the file and says so.
-        while self.replica().heard().is_none() {
-            tokio::time::sleep(LOOK).await;
+            self.until_all_read().await;
+            return Ok(());
         }
         let replica = self.replica();
+        // The server finds a mark only if nothing follows before it has loaded the file and says so.
+        while replica.introduction.knows_marks && replica.heard().is_none() {
+            tokio::time::sleep(LOOK).await;
+        }
+        if matches!(&replica.course, Course::Anew(stream) if stream.is_empty()) && replica.heard().is_none() {
+            // A client of SYNC sends no acknowledgements.
+            replica.note_applied(0, self.node.clock.boot());
+        }
         tracing::info!(
             replica = %replica.client().peer,
             "an external replica has finished its full sync; streaming writes"
         );
         self.shards.borrow_mut().is_flowing = true;
         self.flow(libraries).await;
+        Ok(())
     }
 
     /// Sends changes of libraries and signs of life. Writes are sent [as they come](Self::pass_on).
@@ -386,6 +397,16 @@ impl Outlet {
         let mut post = Post::default();
         post.text(&bytes.into());
         self.replica().mailbox.put(&post, bound, now);
+    }
+
+    /// Waits until the server has been sent everything, so that its connection may be closed.
+    async fn until_all_read(&self) {
+        // What the event loop has just taken for the socket is counted a moment later.
+        for _ in 0..2 {
+            self.until_read(0).await;
+            tokio::time::sleep(LOOK).await;
+        }
+        self.until_read(0).await;
     }
 
     /// Waits until no more than `most` bytes wait for the server.

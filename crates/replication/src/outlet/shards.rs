@@ -51,6 +51,8 @@ enum State {
     /// Nothing has come.
     #[default]
     Absent,
+    /// The server wants nothing of this shard. Its primary gets no answer.
+    Unwanted,
     /// The server does not want the keys that are there, only later writes.
     Skipped,
     /// The connection may send a copy.
@@ -103,6 +105,17 @@ impl Shards {
         }
     }
 
+    /// Leaves out all shards but these.
+    pub(super) fn keep_only(&mut self, wanted: &[ShardId]) {
+        self.all.iter_mut().for_each(|shard| shard.state = State::Unwanted);
+        wanted.iter().for_each(|id| self.all[usize::from(id.0)].state = State::Absent);
+    }
+
+    /// The number of shards that the server gets.
+    pub(super) fn wanted(&self) -> usize {
+        self.all.iter().filter(|shard| !matches!(shard.state, State::Unwanted)).count()
+    }
+
     /// Handles a message that has come by a connection, and appends the answer to `out`.
     pub(super) fn receive(
         &mut self,
@@ -120,6 +133,7 @@ impl Shards {
         }
         let feeds = shard.link == link && shard.epoch == epoch;
         match (kind, &mut shard.state) {
+            (_, State::Unwanted) => {}
             (Kind::Ask, State::Following) => {
                 shard.asked = epoch;
                 say(out, Kind::Have, id, shard.epoch, shard.offset);

@@ -71,7 +71,7 @@ pub(super) async fn follow(
     stream: Detached,
 ) -> io::Result<()> {
     let stream = Stream::new(stream.attach()?).counted_in(&node.stats.peer_traffic);
-    let mut this = Follower::new(node, pace);
+    let mut this = Follower::new(Arc::clone(&node), pace);
     let (mut input, mut since_yield) = (Vec::new(), 0);
     let (mut ack_timer, mut is_ack_delayed) = (pin!(tokio::time::sleep(ACK_DELAY)), false);
     loop {
@@ -80,7 +80,9 @@ pub(super) async fn follow(
                 ready?;
                 let before = input.len();
                 read(&stream, &buffer, &mut input)?;
-                this.bytes_read += (input.len() - before) as u64;
+                let bytes = (input.len() - before) as u64;
+                this.bytes_read += bytes;
+                node.stats.details.replication_bytes_in.add(bytes);
             }
             ready = stream.writable(), if !this.sink.out.is_empty() => ready?,
             () = tokio::time::sleep(BUSY_PAUSE), if this.is_held_up => {}

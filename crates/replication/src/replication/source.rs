@@ -186,7 +186,9 @@ impl Source {
         self.regulate();
         let before = self.out.len();
         let result = self.out.send(write);
-        self.flushed += (before - self.out.len()) as u64;
+        let sent = (before - self.out.len()) as u64;
+        self.flushed += sent;
+        self.node.stats.details.replication_bytes_out.add(sent);
         result.map(drop)
     }
 

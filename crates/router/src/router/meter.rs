@@ -33,6 +33,10 @@ pub(super) struct Meter {
     /// Bytes from and to clients since [`Router::publish_stats`].
     bytes_in: u64,
     bytes_out: u64,
+    /// Turns, and reads and writes of client sockets, since [`Router::publish_stats`].
+    turns: u64,
+    reads: u64,
+    writes: u64,
     /// Requests that the current batch has forwarded, and that it has served for a peer. They are summed here because
     /// an atomic addition per request would stall until the CPU has stored that request's bytes.
     pub(super) forwarded: u64,
@@ -59,6 +63,9 @@ impl Meter {
             is_monitored: false,
             bytes_in: 0,
             bytes_out: 0,
+            turns: 0,
+            reads: 0,
+            writes: 0,
             forwarded: 0,
             served_for_peers: 0,
             copy_reads: 0,
@@ -105,6 +112,13 @@ impl Router {
     /// Counts bytes that were received from clients.
     pub fn count_received(&mut self, bytes: u64) {
         self.meter.bytes_in += bytes;
+        self.meter.reads += u64::from(bytes > 0);
+    }
+
+    /// Counts a turn of the event loop, in which it has written to this many clients.
+    pub fn count_turn(&mut self, writes: u64) {
+        self.meter.turns += 1;
+        self.meter.writes += writes;
     }
 
     /// Counts bytes that were sent to clients.
@@ -227,6 +241,9 @@ impl Router {
             (&stats.replica_reads, mem::take(&mut meter.replica_reads)),
             (&stats.bytes_in, mem::take(&mut meter.bytes_in)),
             (&stats.bytes_out, mem::take(&mut meter.bytes_out)),
+            (&stats.details.turns, mem::take(&mut meter.turns)),
+            (&stats.details.reads, mem::take(&mut meter.reads)),
+            (&stats.details.writes, mem::take(&mut meter.writes)),
         ];
         for (counter, count) in counters.into_iter().filter(|(_, count)| *count > 0) {
             counter.add(count);

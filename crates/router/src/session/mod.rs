@@ -10,7 +10,9 @@ mod footprint;
 mod nearby;
 mod order;
 mod output;
+mod pause;
 mod queue;
+mod renames;
 mod replicas;
 mod roles;
 mod script_group;
@@ -27,7 +29,7 @@ mod window;
 mod writes;
 
 use bytes::Bytes;
-use ringfort_protocol::{Args, Limits, Parsed, Parser, Resp, Span, reply};
+use ringfort_protocol::{Args, Limits, ParseError, Parsed, Parser, Resp, Span, reply};
 use smallvec::smallvec;
 
 use self::{
@@ -44,7 +46,7 @@ pub use self::{
 };
 use crate::{
     acl::{Context, UserId},
-    clients::{Client, Pause, PortKind, Replies, browsers::is_http, buffers::Usage},
+    clients::{Client, Pause, PortKind, Replies, activity::Wait, browsers::is_http, buffers::Usage},
     commands::{
         self, Command, CommandError, Flags, Run, Signal, access,
         error::{is_error, is_refusal},
@@ -310,6 +312,9 @@ impl Session {
                 None
             }
             Err(error) => {
+                if error == ParseError::TooBigRequest {
+                    router.node().stats.details.input_limit_disconnections.add(1);
+                }
                 let mark = self.output.tail().mark();
                 reply::protocol_error(&mut self.output.tail().bytes, &error);
                 router.note_error(None, self.output.since(mark));
@@ -499,7 +504,7 @@ impl Session {
 
     /// Runs a command, or answers that it cannot be run. Returns `false` if it must wait for earlier replies, or for
     /// the end of CLIENT PAUSE: then it is to be given again.
-    fn command(&mut self, seen: &Seen<'_>, router: &mut Router) -> bool {
+    fn command_as_named(&mut self, seen: &Seen<'_>, router: &mut Router) -> bool {
         if self.group.is_some()
             && !seen.command.is_some_and(|command| self.joins_group(command, seen.args, router))
         {
@@ -517,8 +522,7 @@ impl Session {
         let checked = self.check(seen, router);
         if router.pause() != Pause::Nothing
             && let Ok(command) = checked
-            && (holds_up(router.pause(), command)
-                || self.exec_writes(command) && router.pause() == Pause::Writes)
+            && self.is_held_up(command, seen.args, router)
         {
             (self.paused, self.last) = (true, Some(command));
             self.client.shared.set_paused(true);
@@ -594,6 +598,7 @@ impl Session {
         let lap = router.lap();
         let nanos = lap.filter(|_| !is_elsewhere);
         router.tally().call(command.number, router.stopwatch().took());
+        self.client.shared.activity.count_command();
         let (bytes, reply) = self.output.reply_since(mark);
         if is_error(bytes) {
             router.note_error(Some(command), bytes);
@@ -665,7 +670,7 @@ impl Session {
     }
 
     /// Decides whether this client may run a command now, or which subcommand of it.
-    fn check(&self, seen: &Seen<'_>, router: &Router) -> Result<&'static Command, CommandError> {
+    fn check(&mut self, seen: &Seen<'_>, router: &Router) -> Result<&'static Command, CommandError> {
         let command = commands::resolve_named(seen.command, seen.args)?;
         if !self.client.authenticated && !command.flags.has(Flags::NO_AUTH) {
             return Err(CommandError::other("NOAUTH Authentication required."));
@@ -692,11 +697,12 @@ impl Session {
         if self.client.door == PortKind::Replica && command.flags.has(Flags::WRITE) {
             return Err(self.refuse_write(command, seen.args, router));
         }
+        let only_reads = || command.runs_no_writes_script(seen.args, router.node());
         // As in Redis, PING tells that something is wrong, too.
-        if router.stops_writes() && (command.may_write() || command.name == "ping") {
+        if router.stops_writes() && (command.may_write() || command.name == "ping") && !only_reads() {
             return Err(NOT_SAVED);
         }
-        if self.lacks_replicas(command, router) {
+        if self.lacks_replicas(command, router) && !only_reads() {
             return Err(CommandError::NoReplicas);
         }
         Ok(command)
@@ -705,16 +711,19 @@ impl Session {
     /// Decides whether the client's user may run a command.
     #[cold]
     fn check_user(
-        &self,
+        &mut self,
         command: &'static Command,
         args: Args<'_>,
         router: &Router,
     ) -> Result<(), CommandError> {
-        let (user, shared) = (&*self.client.user, &*self.client.shared);
         let db = self.queued_db().unwrap_or(self.client.db);
-        match access::check(user, command, args, db) {
-            Ok(()) => access::check_sort(user, command, args),
+        match access::check(&self.client.user, command, args, db) {
+            Ok(()) => access::check_sort(&self.client.user, command, args),
             Err(denied) => {
+                // ACL LOG shows the denied command as the client's last one.
+                self.last = Some(command);
+                self.tell_last();
+                let (user, shared) = (&*self.client.user, &*self.client.shared);
                 let context = if self.is_queueing() { Context::Multi } else { Context::Toplevel };
                 let call = (command, args);
                 access::note(router.node(), router.now(), Some(shared), user, context, call, denied);
@@ -737,6 +746,7 @@ impl Session {
             Run::Session(_) if let Some(millis) = commands::waitaof::blocks_for(command, args) => {
                 let reply_slot = self.output.reserve_slot(discard, command, 0);
                 self.blocked_on = Some(reply_slot);
+                self.client.shared.texts().wait = Wait::for_replicas(millis);
                 router.wait_for_aof(ReplyTo::Client { conn: self.key, reply_slot }, millis);
             }
             Run::Session(_)
@@ -767,6 +777,7 @@ impl Session {
             Ok(what) => {
                 let reply_slot = self.output.reserve_slot(discard, command, 0);
                 self.blocked_on = Some(reply_slot);
+                self.client.shared.texts().wait = Wait::for_replicas(what.timeout_ms);
                 let written = self.writes.for_wait(&router.node().topology.load());
                 router.wait(ReplyTo::Client { conn: self.key, reply_slot }, what, written);
             }
@@ -880,6 +891,9 @@ impl Session {
             Run::Script(_) => self.is_barrier(command, args, router),
             _ => false,
         };
+        if request.waits {
+            self.client.shared.texts().wait = wait_of(&request, router);
+        }
         if request.waits || finds_keys {
             self.blocked_on = Some(reply_slot);
         }
@@ -978,12 +992,13 @@ fn is_of_client(args: Args<'_>) -> bool {
     args.at(0).eq_ignore_ascii_case(b"client")
 }
 
-/// Whether a pause holds a command up. Redis holds up even the command that ends the pause; here, that one goes
-/// through.
-fn holds_up(pause: Pause, command: &Command) -> bool {
-    match pause {
-        Pause::Nothing => false,
-        Pause::Writes => command.may_write() || command.flags.has(Flags::MAY_REPLICATE),
-        Pause::All => command.name != "unpause",
+/// Describes the wait of a blocking request, for INFO.
+fn wait_of(request: &Request<'_>, router: &Router) -> Wait {
+    let Request { command, args, db, .. } = *request;
+    let keys = command.awaited(args).map(|index| router.node().store.key(args.at(index)));
+    Wait {
+        keys: keys.map(|key| (db, key.slot, key.hash)).collect(),
+        has_timeout: matches!(command.run, Run::Blocking(blocking) if matches!((blocking.timeout)(args), Ok(Some(1..)))),
+        ends_on_deletion: command.name == "xreadgroup",
     }
 }

@@ -49,7 +49,8 @@ impl Session {
         if self.client.is_limited && !self.may_run_short(command, seen.args, key) {
             return false;
         }
-        if self.may_have_to_wait(command, router) {
+        if self.may_have_to_wait(command, router) || router.settings().renames.hides(command.name.as_bytes())
+        {
             return false;
         }
         let Some(owner) = router.owner_of_key(key) else {

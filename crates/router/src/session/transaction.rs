@@ -83,6 +83,7 @@ impl Transactions {
             _ => None,
         };
         let queues: usize = state.queue.iter().chain(running).map(Queue::allocated).sum();
+        usage.watched = state.watched.len();
         usage.queued = state.queue.as_ref().map(Queue::len);
         usage.transaction = queues + state.watched_bytes + state.watched.len() * WATCH_BYTES;
         usage.allocated += usage.transaction;
@@ -117,13 +118,6 @@ impl Session {
         self.is_queueing() && !is_step && !matches!(full_name(command), "quit" | "reset")
     }
 
-    /// Whether a command is an EXEC that may write.
-    pub(super) fn exec_writes(&self, command: &Command) -> bool {
-        let queue = self.transactions.0.as_ref().and_then(|state| state.queue.as_ref());
-        matches!(command.run, Run::Transaction(Step::Exec))
-            && queue.is_some_and(|queue| queue.calls().any(|call| call.command.may_write()))
-    }
-
     /// A command was refused: EXEC will run nothing.
     pub(super) fn break_transaction(&mut self) {
         if let Some(queue) = self.transactions.0.as_mut().and_then(|state| state.queue.as_mut()) {
@@ -139,7 +133,10 @@ impl Session {
     /// Queues a command, or refuses it.
     pub(super) fn queue(&mut self, command: &'static Command, seen: &Seen<'_>, router: &Router) {
         match self.try_queue(command, seen.args, router) {
-            Ok(()) => self.output.tail().queued(),
+            Ok(()) => {
+                self.client.shared.activity.count_command();
+                self.output.tail().queued();
+            }
             Err(error) => {
                 self.output.tail().error(&error);
                 self.break_transaction();

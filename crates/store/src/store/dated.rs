@@ -55,6 +55,11 @@ impl Core {
     /// Records that the key at a position had the deadline `old`, and has `new` now. A key that is absent has none.
     #[inline]
     pub(super) fn count_deadline(&mut self, at: Position, old: Option<u64>, new: Option<u64>) {
+        if old == new {
+            return;
+        }
+        let sum = &mut self.deadline_sums[usize::from(at.db)];
+        *sum = *sum + u128::from(new.unwrap_or(0)) - u128::from(old.unwrap_or(0));
         if old.is_some() == new.is_some() {
             return;
         }

@@ -133,6 +133,11 @@ impl<'a> Db<'a> {
         self.access
     }
 
+    /// Makes this command count as a use of its keys, even for a client with `CLIENT NO-TOUCH ON`.
+    pub fn insist_on_touching(&mut self) {
+        self.access.silent = false;
+    }
+
     /// What the look-ups so far have found.
     pub fn lookups(&self) -> &Lookups {
         &self.lookups

@@ -433,6 +433,11 @@ impl Store {
         self.bin.bytes()
     }
 
+    /// How many removed values wait to be freed in the background, and how many were freed there.
+    pub fn lazily_freed(&self) -> (usize, usize) {
+        self.bin.objects()
+    }
+
     /// Whether a shard that this node is primary of may have keys that have expired at `now`.
     #[inline]
     pub fn is_due(&self, shard: ShardId, now: u64) -> bool {

@@ -132,6 +132,8 @@ pub struct Core {
     pub(super) has_one_table: bool,
     /// Keys with a deadline, by database.
     pub deadlines: [u32; DATABASES as usize],
+    /// The sum of these deadlines, by database.
+    pub deadline_sums: [u128; DATABASES as usize],
     /// Where its keys with a deadline are, while these are rare and eviction looks for them.
     pub(super) dated: Option<Box<DatedIndex>>,
     /// When its keys may next expire.
@@ -242,6 +244,7 @@ impl Shard {
             has_one_table: false,
             changes: 0,
             deadlines: [0; DATABASES as usize],
+            deadline_sums: [0; DATABASES as usize],
             dated: None,
             rounds: Rounds::default(),
             expired: 0,
@@ -522,10 +525,12 @@ impl Shard {
                 continue;
             };
             self.core.deadlines[usize::from(db)] = 0;
-            self.core.keys -= database.tables.iter().map(|table| table.len() as u32).sum::<u32>();
+            self.core.deadline_sums[usize::from(db)] = 0;
+            let keys = database.tables.iter().map(|table| table.len() as u32).sum::<u32>();
+            self.core.keys -= keys;
             let bytes = self.core.used_by[usize::from(db)];
             self.core.charge(db, bytes, 0);
-            cleared.push(Cleared { bytes, database });
+            cleared.push(Cleared { bytes, keys, database });
         }
         cleared
     }
@@ -541,6 +546,7 @@ impl Shard {
         swap(&mut ours.used_by, &mut theirs.used_by);
         swap(&mut ours.keys, &mut theirs.keys);
         swap(&mut ours.deadlines, &mut theirs.deadlines);
+        swap(&mut ours.deadline_sums, &mut theirs.deadline_sums);
         swap(&mut ours.dated, &mut theirs.dated);
         swap(&mut ours.rounds, &mut theirs.rounds);
         swap(&mut ours.is_wasteful, &mut theirs.is_wasteful);
@@ -577,6 +583,7 @@ impl Shard {
         self.databases.swap(a, b);
         self.core.used_by.swap(a, b);
         self.core.deadlines.swap(a, b);
+        self.core.deadline_sums.swap(a, b);
         self.core.dated = None;
         self.core.changes += 1;
         self.core.copies.begin_anew();
@@ -636,6 +643,8 @@ impl Shard {
 pub struct Cleared {
     /// Bytes that its entries take.
     pub(super) bytes: usize,
+    /// The number of its entries.
+    pub(super) keys: u32,
     #[expect(dead_code, reason = "held to be dropped")]
     database: Box<Database>,
 }

@@ -40,27 +40,44 @@ impl Trash {
             Self::Tables(tables) => tables.iter().map(|cleared| cleared.bytes).sum(),
         }
     }
+
+    fn objects(&self) -> usize {
+        match self {
+            Self::Objects(objects) => objects.len(),
+            Self::Tables(tables) => tables.iter().map(|cleared| cleared.keys as usize).sum(),
+        }
+    }
+}
+
+/// The counters that a [`Bin`] shares with its thread.
+#[derive(Default)]
+struct Counts {
+    pending_bytes: AtomicUsize,
+    pending_objects: AtomicUsize,
+    freed_objects: AtomicUsize,
 }
 
 /// The queue of the thread `drop`, which ends when this is dropped.
 pub(super) struct Bin {
     queue: crossbeam_channel::Sender<(Trash, usize)>,
-    bytes: Arc<AtomicUsize>,
+    counts: Arc<Counts>,
 }
 
 impl Bin {
     /// Starts the thread.
     pub(super) fn start() -> Self {
         let (queue, thrown) = crossbeam_channel::unbounded();
-        let bytes = Arc::new(AtomicUsize::new(0));
-        let left = Arc::clone(&bytes);
+        let counts = Arc::new(Counts::default());
+        let shared = Arc::clone(&counts);
         let empty = move || {
             while let Some((trash, bytes)) = blocking::receive(&thrown) {
                 // A flush brings the tables of all shards at once, which would occupy a core for long. Objects get no
                 // rest: all loops together may remove them as fast as this thread frees them.
-                let is_flush = matches!(trash, Trash::Tables(_));
+                let (is_flush, objects) = (matches!(trash, Trash::Tables(_)), Trash::objects(&trash));
                 drop(trash);
-                left.fetch_sub(bytes, Relaxed);
+                shared.pending_bytes.fetch_sub(bytes, Relaxed);
+                shared.freed_objects.fetch_add(objects, Relaxed);
+                shared.pending_objects.fetch_sub(objects, Relaxed);
                 if is_flush {
                     rest_if_due();
                 }
@@ -68,17 +85,23 @@ impl Bin {
             Ok(())
         };
         tasks::thread("drop", empty).expect("the system gives a thread at start-up");
-        Self { queue, bytes }
+        Self { queue, counts }
     }
 
     pub(super) fn throw(&self, trash: Trash) {
         let bytes = trash.bytes();
-        self.bytes.fetch_add(bytes, Relaxed);
+        self.counts.pending_bytes.fetch_add(bytes, Relaxed);
+        self.counts.pending_objects.fetch_add(trash.objects(), Relaxed);
         blocking::send(&self.queue, (trash, bytes));
     }
 
     /// Bytes that are not freed yet.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.load(Relaxed)
+        self.counts.pending_bytes.load(Relaxed)
+    }
+
+    /// How many values are not freed yet, and how many were freed.
+    pub(super) fn objects(&self) -> (usize, usize) {
+        (self.counts.pending_objects.load(Relaxed), self.counts.freed_objects.load(Relaxed))
     }
 }

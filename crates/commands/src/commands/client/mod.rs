@@ -163,7 +163,9 @@ fn flags(client: &Shared, node: &Node) -> String {
         ('R', tracking.as_ref().is_some_and(|(_, is_broken)| *is_broken)),
         ('B', tracking.as_ref().is_some_and(|(mode, _)| mode.broadcast)),
         ('U', client.peer.tcp().is_none()),
+        ('r', client.readonly.load(Ordering::Relaxed)),
         ('e', client.no_evict.load(Ordering::Relaxed)),
+        ('T', client.no_touch.load(Ordering::Relaxed)),
     ];
     let flags: String = marks.iter().filter(|mark| mark.1).map(|mark| mark.0).collect();
     if flags.is_empty() { "N".into() } else { flags }
@@ -177,12 +179,14 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
     let user = user.as_ref().map_or(Cow::Borrowed("(deleted)"), |user| String::from_utf8_lossy(&user.name));
     let seconds = |since: u64| now.saturating_sub(since) / 1_000_000_000;
     let buffers = &client.buffers;
+    let [received, sent, commands] = client.activity.totals();
     let capa = if client.takes_redirects.load(Ordering::Relaxed) { "r" } else { "" };
     format!(
         "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags} capa={capa} db={db} \
-         sub={sub} psub={psub} ssub={ssub} multi={queued} qbuf={input} qbuf-free={input_free} argv-mem={requests} \
-         multi-mem={transaction} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={total} events=r cmd={command} \
-         user={user} redir={redirect} resp={resp} lib-name={lib_name} lib-ver={lib_ver}\n",
+         sub={sub} psub={psub} ssub={ssub} multi={queued} watch={watched} qbuf={input} qbuf-free={input_free} \
+         argv-mem={requests} multi-mem={transaction} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={total} events=r \
+         cmd={command} user={user} redir={redirect} resp={resp} lib-name={lib_name} lib-ver={lib_ver} \
+         tot-net-in={received} tot-net-out={sent} tot-cmds={commands}\n",
         id = client.id,
         peer = client.peer,
         local = client.local,
@@ -194,6 +198,7 @@ pub(super) fn line(client: &Shared, node: &Node, now: u64) -> String {
         redirect = tracking::redirect(node.pubsub.tracks(client.id).as_ref().map(|known| &*known.0)),
         db = client.db.load(Ordering::Relaxed),
         queued = buffers.queued(),
+        watched = buffers.watched(),
         input = buffers.input(),
         input_free = buffers.input_free(),
         requests = buffers.requests(),
@@ -416,7 +421,7 @@ mod tests {
         {
             assert!(line.contains(part), "{part} in {line}");
         }
-        assert!(line.trim_end().ends_with("resp=3 lib-name=lib lib-ver="), "{line}");
+        assert!(line.contains("resp=3 lib-name=lib lib-ver= tot-net-in=0 "), "{line}");
     }
 
     #[test]

@@ -285,6 +285,7 @@ fn shard_node(map: &Map<'_>, out: &mut Reply, endpoint: Endpoint, role: &str, he
 }
 
 fn nodes(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
+    super::replicas::pin_shards(cx);
     with_map(cx, |map, out| {
         let lines: String = map.node_lines().concat();
         out.text(&lines);

@@ -11,6 +11,7 @@ use super::{
     Begin, Command, CommandError, Flags, Group, KeyFlags, Run, families, find, help, parse::is,
     session::SessionCx,
 };
+use crate::config::Renames;
 
 pub(super) const COMMANDS: &[Command] = &[COMMAND];
 
@@ -84,8 +85,8 @@ impl Named {
         self.command.subcommands.iter().map(move |command| Self { container: Some(self.command), command })
     }
 
-    fn find(name: &[u8], subcommand: Option<&[u8]>) -> Option<Self> {
-        let command = find(name)?;
+    fn find(name: &[u8], subcommand: Option<&[u8]>, renames: &Renames) -> Option<Self> {
+        let command = find(name).filter(|_| !renames.hides(name))?;
         let this = Self { container: None, command };
         match subcommand {
             None => Some(this),
@@ -96,27 +97,29 @@ impl Named {
     }
 
     /// Finds a command by its full name, such as `get` or `config|get`.
-    fn find_full(name: &[u8]) -> Option<Self> {
+    fn find_full(name: &[u8], renames: &Renames) -> Option<Self> {
         match name.iter().position(|byte| *byte == b'|') {
-            Some(bar) => Self::find(&name[..bar], Some(&name[bar + 1..])),
-            None => Self::find(name, None),
+            Some(bar) => Self::find(&name[..bar], Some(&name[bar + 1..]), renames),
+            None => Self::find(name, None, renames),
         }
     }
 }
 
-/// All commands, without their subcommands.
-fn all() -> impl Iterator<Item = Named> {
-    families().flatten().map(|command| Named { container: None, command })
+/// All commands that `rename-command` does not hide, without their subcommands.
+fn all(renames: &Renames) -> impl Iterator<Item = Named> {
+    let shown = families().flatten().filter(|command| !renames.hides(command.name.as_bytes()));
+    shown.map(|command| Named { container: None, command })
 }
 
 fn count(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
-    cx.out.count(all().count());
+    cx.out.count(all(&cx.node.config.load().renames).count());
     Ok(())
 }
 
 fn info_of_all(cx: &mut SessionCx<'_>) -> Result<(), CommandError> {
-    cx.out.array(all().count());
-    all().for_each(|named| inform(cx.out, named));
+    let renames = &cx.node.config.load().renames;
+    cx.out.array(all(renames).count());
+    all(renames).for_each(|named| inform(cx.out, named));
     Ok(())
 }
 
@@ -126,7 +129,7 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     }
     cx.out.array(args.len() - 2);
     for name in args.iter().skip(2) {
-        match Named::find_full(name) {
+        match Named::find_full(name, &cx.node.config.load().renames) {
             Some(named) => inform(cx.out, named),
             None => cx.out.null(),
         }
@@ -135,9 +138,10 @@ fn info(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn docs(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
+    let renames = &cx.node.config.load().renames;
     let named: Vec<Named> = match args.len() {
-        2 => all().collect(),
-        _ => args.iter().skip(2).filter_map(Named::find_full).collect(),
+        2 => all(renames).collect(),
+        _ => args.iter().skip(2).filter_map(|name| Named::find_full(name, renames)).collect(),
     };
     cx.out.map(named.len());
     for named in named {
@@ -148,7 +152,8 @@ fn docs(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn list(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    let all = all().flat_map(|named| std::iter::once(named).chain(named.subcommands()));
+    let renames = &cx.node.config.load().renames;
+    let all = all(renames).flat_map(|named| std::iter::once(named).chain(named.subcommands()));
     let named: Vec<Named> = match args.len() {
         2 => all.collect(),
         5 if is(args.at(2), "FILTERBY") => {
@@ -176,7 +181,7 @@ fn list(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
 
 fn get_keys(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let args = args.slice(2..);
-    let keys = keys_of(args)?;
+    let keys = keys_of(args, &cx.node.config.load().renames)?;
     cx.out.array(keys.len());
     keys.iter().for_each(|(index, _)| cx.out.bulk(args.at(*index)));
     Ok(())
@@ -184,7 +189,7 @@ fn get_keys(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> 
 
 fn get_keys_and_flags(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let args = args.slice(2..);
-    let keys = keys_of(args)?;
+    let keys = keys_of(args, &cx.node.config.load().renames)?;
     cx.out.array(keys.len());
     for (index, flags) in keys {
         cx.out.array(2);
@@ -196,10 +201,10 @@ fn get_keys_and_flags(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), Comm
 }
 
 /// The indices of the arguments that are keys, and what the command does to each.
-fn keys_of(args: Args<'_>) -> Result<Vec<(usize, KeyFlags)>, CommandError> {
+fn keys_of(args: Args<'_>, renames: &Renames) -> Result<Vec<(usize, KeyFlags)>, CommandError> {
     let has_subcommands = |command: &Command| matches!(command.run, Run::Container);
-    let named = Named::find(args.at(0), None).and_then(|named| match args.get(1) {
-        Some(sub) if has_subcommands(named.command) => Named::find(args.at(0), Some(sub)),
+    let named = Named::find(args.at(0), None, renames).and_then(|named| match args.get(1) {
+        Some(sub) if has_subcommands(named.command) => Named::find(args.at(0), Some(sub), renames),
         _ => Some(named),
     });
     let command = named.ok_or(CommandError::other("ERR Invalid command specified"))?.command;

@@ -53,6 +53,7 @@ pub(super) const TOUCH: Command = Command {
     flags: Flags::READONLY.and(Flags::FAST),
     keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
     run: Run::Data(|cx, _| {
+        cx.db.insist_on_touching();
         cx.out.count(cx.keys.iter().filter(|key| cx.db.read(**key).is_some()).count());
         Ok(Done::Read)
     }),

@@ -3,7 +3,7 @@
 use ringfort_cluster::{Member, Topology};
 
 use crate::{
-    commands::wait::{WritePosition, is_lost},
+    commands::wait::{WritePosition, is_lost, replicas_kept},
     node::Node,
 };
 
@@ -70,12 +70,4 @@ fn replicas_with(node: &Node, topology: &Topology, (id, epoch, offset): WritePos
     let lagging = acks.awaited().into_iter().filter(|member| !has_acked(*member)).count();
     // Another thread may have begun the next epoch meanwhile.
     if leads() { acked.min(kept.saturating_sub(lagging)) } else { 0 }
-}
-
-/// The number of replicas that placement keeps of each shard.
-fn replicas_kept(topology: &Topology) -> usize {
-    let wanted = usize::from(topology.settings.replicas);
-    let nodes = topology.nodes.values().filter(|node| node.accepts_shards()).take(wanted + 1).count();
-    // If no node accepts shards, nothing moves.
-    nodes.checked_sub(1).unwrap_or(wanted)
 }

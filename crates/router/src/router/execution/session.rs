@@ -41,6 +41,7 @@ impl Router {
         };
         let result = handler(&mut cx, args);
         let SessionCx { later, receipt, fails_after, rests_on_lease, .. } = cx;
+        client.publish_flags();
         self.turn.rely_on_lease(rests_on_lease);
         if let Err(error) = result {
             out.rewind(mark);

@@ -14,7 +14,9 @@ impl Router {
 
     /// Removes some expired keys of a shard. Returns whether there is more to do.
     pub fn expire_some(&mut self, shard: ShardId) -> bool {
+        let began = self.node.clock.boot();
         let has_more = self.timed(Event::ExpireCycle, |router| router.expire_step(shard));
+        self.node.stats.details.expiry_nanos.add(self.node.clock.boot().saturating_sub(began));
         self.pass_changes_on();
         has_more
     }

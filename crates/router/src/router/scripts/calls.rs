@@ -10,7 +10,7 @@ use crate::{
         error::is_error,
         named,
         pubsub::Message,
-        scripting::{Rules, called},
+        scripting::{Rules, UNKNOWN_IN_SCRIPT, called},
         session::SessionHandler,
         transactions::request::Call,
     },
@@ -84,6 +84,9 @@ impl Calls {
     }
 
     fn check<'a>(&self, router: &mut Router, args: Args<'a>) -> Result<Call<'a>, CommandError> {
+        if router.settings.renames.hides(args.at(0)) {
+            return Err(UNKNOWN_IN_SCRIPT);
+        }
         let call = called(args, self.db, self.rules)?;
         self.rights.check_in_script(router, &call)?;
         if call.command.flags.has(Flags::WRITE) && !self.has_written && router.lacks_replicas(&call) {
