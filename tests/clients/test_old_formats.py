@@ -93,7 +93,7 @@ def check_serves(cluster: Cluster, nodes: list[Node]) -> int:
     cluster.until_settled(len(nodes))
     cluster.until("the format is raised", lambda: not any(node.status()["mixed"] for node in nodes))
     for node in nodes:
-        assert request(node, "GET", "/readyz").status == 200
+        cluster.until("the node is ready", lambda node=node: request(node, "GET", "/readyz").status == 200)
         with node.connect() as call:
             assert call("AUTH", "ann", "secret") == "OK"
             assert call("CONFIG", "GET", "timeout")[1] == b"100"

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::{Council, network::Request, types::Peer};
+use super::{Council, network::Request};
 use crate::{
     ids::Version,
     topology::{Address, NodeInfo},
@@ -48,6 +48,6 @@ impl Council {
         }
         // No topology is newer than this, so the answer is short.
         let request = Request::Topology(Version(u64::MAX));
-        self.links.ask(&Peer::new(info), request, ANSWER_LIMIT).await.is_ok()
+        self.links.ask_at(info.id, &info.address, request, ANSWER_LIMIT).await.is_ok()
     }
 }

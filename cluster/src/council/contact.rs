@@ -126,7 +126,7 @@ async fn join_as(
         let format = if is_current {
             Ok(codec::FORMAT)
         } else {
-            format_at(transport, address, cluster, generation).await
+            fetch_topology(transport, address, cluster, generation).await.map(|topology| topology.format)
         };
         let answer = match format {
             Ok(format) if format >= codec::SERVED => {
@@ -165,13 +165,17 @@ async fn join_as(
     Err(JoinError::Nobody(tried))
 }
 
-/// The format of the cluster that the node at an address belongs to.
-async fn format_at(
+/// The topology of the node at an address, for a node that belongs to no cluster yet.
+pub async fn topology_at(transport: &dyn Transport, address: &Address) -> std::io::Result<Box<Topology>> {
+    fetch_topology(transport, address, None, Generation::default()).await.map_err(std::io::Error::other)
+}
+
+async fn fetch_topology(
     transport: &dyn Transport,
     address: &Address,
     cluster: Option<ClusterId>,
     generation: Generation,
-) -> Result<u8, NoAnswer> {
+) -> Result<Box<Topology>, NoAnswer> {
     let read = async |cluster| {
         let envelope = Envelope { cluster, request: Request::Topology(Version(0)), generation };
         ask(codec::FIRST, transport, None, address, &envelope, TOPOLOGY_LIMIT).await
@@ -184,7 +188,7 @@ async fn format_at(
         answer => answer,
     };
     match answer? {
-        Answer::Topology(Some(topology)) => Ok(topology.format),
+        Answer::Topology(Some(topology)) => Ok(topology),
         _ => Err(std::io::Error::other("it has no topology yet").into()),
     }
 }

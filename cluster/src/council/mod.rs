@@ -18,6 +18,7 @@
 //!   `reconcile` sends it the log; the first of [`Council::changes`] says that it is there.
 //! - *restart*: open the directory (a new incarnation), open the council, answer requests, and
 //!   [`Council::propose`] the admission of the new incarnation; by [`Council::rejoin`] if there is no leader that can be reached.
+//!   [`Council::introduce`] meanwhile finds members that have moved.
 //! - *leave*: [`Council::hand_over`], [`Council::shutdown`].
 //! - *go on alone*: [`Council::recover`], if an operator declares that a majority is gone for good.
 //!
@@ -34,6 +35,7 @@ mod latency;
 mod learners;
 mod log;
 mod machine;
+mod moves;
 mod network;
 mod propose;
 mod raising;
@@ -59,7 +61,7 @@ use tokio::{
 
 pub use self::{
     choice::{COUNCIL_LIMIT, Standing, choose},
-    contact::{JoinError, Joined, join, read_topology},
+    contact::{JoinError, Joined, join, read_topology, topology_at},
     network::{MESSAGE_LIMIT, Rejection, Transport},
     propose::{PROPOSAL_SIZE_LIMIT, PROPOSALS_LIMIT, PROPOSE_LIMIT, ProposeError},
     raising::{Blocked, Blocker},
@@ -325,6 +327,7 @@ impl Council {
                 let newer = (topology.version > newer_than).then(|| Box::new(Topology::clone(&topology)));
                 Ok(Answer::Topology(newer))
             }
+            Err(Request::Introduce(info)) => Ok(self.links.moves.answer(info)),
             Err(_) => Err(Rejection::Unreadable("unsupported request".into())),
         }
     }

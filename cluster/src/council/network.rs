@@ -29,6 +29,7 @@ use super::{
     backoff::Backoff,
     learners::{Accepted, Heartbeat, Learners},
     machine::Published,
+    moves::Moves,
     propose::ProposeError,
     types::{LogId, Peer, Raft, Runtime, Snapshot, SnapshotMeta, Types, Vote, format_of},
     vote_timeout::VOTE_LIMIT,
@@ -94,6 +95,8 @@ pub(super) enum Request {
     Join(NodeInfo),
     /// Your topology, if it is newer than this.
     Topology(Version),
+    /// The sender has restarted, and is at this address now.
+    Introduce(NodeInfo),
 }
 
 impl Request {
@@ -103,6 +106,7 @@ impl Request {
             Self::Append(request) => request.entries.iter().map(format_of).max().unwrap_or(codec::FIRST),
             Self::Snapshot(_, _, topology) => topology.format,
             Self::Propose(change) => change.format(),
+            Self::Introduce(_) => codec::INTRODUCTIONS,
             Self::Vote(_) | Self::PreVote(_) | Self::Transfer(_) | Self::Join(_) | Self::Topology(_) => {
                 codec::FIRST
             }
@@ -123,6 +127,12 @@ pub(super) enum Answer {
         #[serde(with = "Since::<{ codec::CAPACITY }>")] Generation,
     ),
     Topology(Option<Box<Topology>>),
+    Introduced {
+        /// The answering node, unless it has never restarted.
+        own: Option<NodeInfo>,
+        /// The addresses of the nodes that have introduced themselves to it.
+        others: Vec<Address>,
+    },
 }
 
 impl Answer {
@@ -131,6 +141,7 @@ impl Answer {
         match self {
             Self::Topology(Some(topology)) => topology.format,
             Self::Joined(_, _, generation) if generation.number > 0 => codec::CAPACITY,
+            Self::Introduced { .. } => codec::INTRODUCTIONS,
             _ => codec::FIRST,
         }
     }
@@ -207,6 +218,7 @@ pub(super) struct Links {
     stands_in: Arc<AtomicBool>,
     backoff: Arc<Backoff>,
     pub(super) learners: Learners,
+    pub(super) moves: Moves,
 }
 
 /// While this value exists, the node stands in for all others.
@@ -234,6 +246,7 @@ impl Links {
             stands_in: Arc::default(),
             backoff,
             learners: Learners::default(),
+            moves: Moves::default(),
         }
     }
 
@@ -248,18 +261,29 @@ impl Links {
         self.stands_in.load(Ordering::Relaxed)
     }
 
-    /// Asks a member of the same cluster, where the topology says that it is.
+    /// Asks a member of the same cluster, at its newest known address.
     pub(super) async fn ask(&self, to: &Peer, request: Request, limit: Duration) -> Result<Answer, NoAnswer> {
+        let address = self.moves.address_of(&self.published.topology.load(), to);
+        self.ask_at(to.node, &address, request, limit).await
+    }
+
+    /// Asks a member of the same cluster at this address.
+    pub(super) async fn ask_at(
+        &self,
+        to: NodeId,
+        address: &Address,
+        request: Request,
+        limit: Duration,
+    ) -> Result<Answer, NoAnswer> {
         if let Some(later) = self.generation.fenced_by() {
             return Err(Rejection::OtherGeneration(later).into());
         }
         let envelope = Envelope { cluster: Some(self.cluster), request, generation: self.generation.get() };
         let topology = self.published.topology.load_full();
-        let address = topology.nodes.get(&to.node).map_or(&to.address, |node| &node.info.address);
         // Who proposes has to show that it reads what the cluster uses.
         let proposes = matches!(envelope.request, Request::Propose(_)) && topology.is_founded();
         let format = envelope.request.format().max(if proposes { topology.format } else { codec::FIRST });
-        let answer = ask(format, &*self.transport, Some(to.node), address, &envelope, limit).await;
+        let answer = ask(format, &*self.transport, Some(to), address, &envelope, limit).await;
         if let Err(NoAnswer::Rejected(Rejection::OtherGeneration(theirs))) = &answer {
             self.generation.observe(*theirs);
         }

@@ -289,9 +289,9 @@ impl Cluster {
         Ok((head["HTTP/1.1 ".len()..][..3].parse().unwrap(), body.into()))
     }
 
-    /// Whether a node answers `/readyz` with 200.
+    /// Whether a node serves clients: it answers `/readyz` with 200, or only waits for its warm-up.
     pub(crate) async fn is_ready(&self, node: usize) -> bool {
-        self.get(node, "/readyz").await.is_ok_and(|(status, _)| status == 200)
+        self.get(node, "/readyz").await.is_ok_and(|(status, why)| status == 200 || why.contains("warming up"))
     }
 
     /// The leader of the council, as a node sees it.

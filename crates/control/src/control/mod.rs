@@ -413,10 +413,7 @@ impl Control {
 
     /// Asks other nodes directly, for a node whose own log does not lead to the council any more.
     async fn ask_around(&self, info: &NodeInfo) -> bool {
-        let topology = self.council.topology().load_full();
-        let others = topology.nodes.values().filter(|node| node.info.id != self.node.id);
-        let addresses: Vec<_> = others.map(|node| node.info.address.clone()).collect();
-        match self.council.rejoin(&addresses, info).await {
+        match self.council.rejoin(&self.council.other_addresses(), info).await {
             Ok(_) => true,
             Err(error @ JoinError::AddressTaken(_)) => stop_refused(&error),
             Err(error) => {

@@ -2,8 +2,9 @@
 //!
 //! *Healthy* means that its threads turn, or work on a long command; a supervisor should restart a process that is not
 //! healthy. *Ready* means that it serves clients now; a load balancer should send clients to other nodes until it is.
+//! A new process also waits for its [warm-up](super::warmup).
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use ringfort_cluster::{NodeState, Topology, council::Blocked};
 
@@ -45,7 +46,7 @@ pub fn health(ops: &Ops) -> Verdict {
 
 /// Whether the node serves clients, and the faults that it observes. Locks each shard that the node is to serve for a moment.
 pub fn readiness(ops: &Ops) -> Verdict {
-    let Some(Watched { node, .. }) = ops.watched.get() else {
+    let Some(watched @ Watched { node, .. }) = ops.watched.get() else {
         return Err("the node is not a member yet; it is founding or joining a cluster".into());
     };
     let topology = node.topology.load();
@@ -55,10 +56,11 @@ pub fn readiness(ops: &Ops) -> Verdict {
         true => text,
         false => format!("{text}; degraded: {}", degradations.join("; ")),
     };
-    serves_clients(node, &topology).map(explain).map_err(explain)
+    serves_clients(ops, watched, &topology).map(explain).map_err(explain)
 }
 
-fn serves_clients(node: &Node, topology: &Topology) -> Verdict {
+fn serves_clients(ops: &Ops, watched: &Watched, topology: &Topology) -> Verdict {
+    let node = &*watched.node;
     if node.lease.is_fenced() {
         return Err(
             "the node is fenced: the cluster was recovered without it; its log says how to rejoin".into()
@@ -79,11 +81,17 @@ fn serves_clients(node: &Node, topology: &Topology) -> Verdict {
     let mut served = 0;
     for (id, _) in topology.shards().filter(|(_, shard)| shard.primary == Some(me)) {
         // A shard that is locked is being served.
-        if !node.store.try_lock(id).is_none_or(|shard| serves(shard.core.role)) {
+        if node.store.try_lock(id).is_none_or(|shard| serves(shard.core.role)) {
+            served += 1;
+        } else if !ops.was_ready.load(Ordering::Relaxed) {
+            // Later on, such a shard comes from a failed node, and no other node could serve it sooner.
             return Err(format!("the node is the primary of shard {id}, but does not serve it yet"));
         }
-        served += 1;
     }
+    if let Some(pending) = ops.warmup.pending(watched) {
+        return Err(format!("the node serves, but is still warming up: {pending}"));
+    }
+    ops.was_ready.store(true, Ordering::Relaxed);
     let misses_peers = conditions.iter().any(|condition| matches!(condition, Condition::TcpUnreachable(_)));
     Ok(format!(
         "the node serves {served} shards{}",

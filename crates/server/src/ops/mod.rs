@@ -20,13 +20,14 @@ pub mod metrics;
 pub mod sentinel;
 pub mod summary;
 pub mod systemd;
+mod warmup;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, atomic::AtomicBool};
 
 use ringfort_cluster::council::Council;
 
 use self::{console::Backend, login::AtStart};
-use crate::{control::beats::Beats, env::Clock, node::Node};
+use crate::{control::beats::Beats, env::Clock, node::Node, runtime::tasks};
 
 /// What is seen of a process.
 pub struct Ops {
@@ -37,6 +38,9 @@ pub struct Ops {
     backend: OnceLock<Arc<Backend>>,
     /// What the last scrape has seen of each shard.
     seen: Mutex<facts::Seen>,
+    warmup: warmup::Warmup,
+    /// Whether the process has reported that it is ready.
+    was_ready: AtomicBool,
 }
 
 /// A node that has its shards.
@@ -60,12 +64,16 @@ impl Ops {
             watched: OnceLock::new(),
             backend: OnceLock::new(),
             seen: Mutex::default(),
+            warmup: warmup::Warmup::default(),
+            was_ready: AtomicBool::new(false),
         }
     }
 
     /// The node has its shards. Only the first call counts.
-    pub fn watch(&self, watched: Watched) {
-        self.watched.get_or_init(|| watched);
+    pub fn watch(self: &Arc<Self>, watched: Watched) {
+        if self.watched.set(watched.clone()).is_ok() {
+            tasks::control("warm-up", warmup::run(Arc::clone(self), watched));
+        }
     }
 
     /// Lets the console use the running node. Only the first call counts.

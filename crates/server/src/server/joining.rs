@@ -4,18 +4,19 @@
 //! these addresses lead to are new, too ([`founding`](super::founding)). Otherwise it asks there until it is let in,
 //! however long that takes.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, slice, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::select_ok};
 use ringfort_cluster::{
     Address, Change, ClusterId, NodeId, NodeInfo, NodeState, ProposeError, Refused, Settings, Topology,
-    council::{Council, CouncilSettings, JoinError, Joined, LOG_BYTES, join},
+    council::{Council, CouncilSettings, JoinError, Joined, LOG_BYTES, join, topology_at},
     directory::Directory,
 };
 
 use super::{
     Options, StartError,
     founding::{Discovery, Next},
+    loopback,
 };
 use crate::{
     bus::Bus,
@@ -48,6 +49,7 @@ pub(super) struct Way<'a> {
     /// Where others reach it.
     pub(super) listeners: &'a [TcpListener],
     pub(super) calls: &'a Calls,
+    pub(super) loopback: &'a loopback::Check<'a>,
 }
 
 /// Opens the council: of the cluster that the directory belongs to, of the one to join, or of a new one.
@@ -130,6 +132,7 @@ async fn find_cluster(
         }
         let mut warn_at = clock.boot() + FOUNDER_PATIENCE.as_nanos() as u64;
         loop {
+            way.loopback.reaches_me(way.addresses).await?;
             match discovery.next_step().await {
                 Next::Found => return Ok(None),
                 Next::Join => break,
@@ -159,18 +162,29 @@ async fn be_admitted(
     let mut said = RepeatFilter::default();
     loop {
         check_password(options, way.calls, &addresses).await?;
-        match join(way.calls, &addresses, info).await {
-            Ok(joined) => return Ok(joined),
-            Err(JoinError::Nobody(tried)) => {
-                let why = tried.join("; ");
-                if said.is_due(&why, clock.boot()) {
-                    tracing::warn!("cannot join the cluster yet: {why}");
-                }
-                tokio::time::sleep(JOIN_PAUSE).await;
+        let mut tried = Vec::new();
+        for address in &addresses {
+            match join_at(way, address, info).await {
+                Err(StartError::Join(JoinError::Nobody(why))) => tried.extend(why),
+                decided => return decided,
             }
-            Err(error) => return Err(error.into()),
         }
+        way.loopback.reaches_me(&addresses).await?;
+        let why = tried.join("; ");
+        if said.is_due(&why, clock.boot()) {
+            tracing::warn!("cannot join the cluster yet: {why}");
+        }
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
+}
+
+/// Asks the node at one address for admission, unless a loopback address rules its cluster out.
+async fn join_at(way: Way<'_>, address: &Address, info: &NodeInfo) -> Result<Joined, StartError> {
+    let topology = topology_at(way.calls, address).await.map_err(|error| {
+        JoinError::Nobody(vec![format!("{}:{}: {error}", address.host, address.bus_port)])
+    })?;
+    way.loopback.fits(address, &topology).await?;
+    Ok(join(way.calls, slice::from_ref(address), info).await?)
 }
 
 /// Puts the slot rule in force that the first node was given. There are no keys yet.

@@ -12,6 +12,7 @@ mod following;
 mod founding;
 mod joining;
 mod listeners;
+mod loopback;
 mod room;
 mod users;
 
@@ -180,6 +181,25 @@ pub enum StartError {
          127.0.0.1"
     )]
     Announce(String),
+    /// Nodes on other machines could not reach this one.
+    #[error(
+        "this node listens on or announces a loopback address, which the node at {remote} on another machine cannot \
+         reach: set --bind to an address of this machine on their network, or use --bind 0.0.0.0 with such an address \
+         as --announce-host"
+    )]
+    Loopback {
+        /// `host:port` of such a node.
+        remote: String,
+    },
+    /// This node could not reach a member on another machine.
+    #[error(
+        "the cluster is on another machine, and its member {member} announces a loopback address, which this node \
+         cannot reach: restart that member with --bind and --announce-host set to an address on the network"
+    )]
+    LoopbackMember {
+        /// `host:port` of the member.
+        member: String,
+    },
     /// A port that follows the announced client port would be above 65535.
     #[error(
         "the announced port {port} is too high for the default port {distance} above it; set --{directive}"
@@ -297,7 +317,14 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
     let loading = net::loading::start(&listeners.clients)?;
     let bus_listeners: Vec<_> =
         listeners.bus.into_iter().map(TcpListener::from_std).collect::<io::Result<_>>()?;
-    let way = joining::Way { addresses: &addresses, bus: &bus, listeners: &bus_listeners, calls: &calls };
+    let loopback = loopback::Check { bus: &bus, own: &info.address, is_open: bound.are_open() };
+    let way = joining::Way {
+        addresses: &addresses,
+        bus: &bus,
+        listeners: &bus_listeners,
+        calls: &calls,
+        loopback: &loopback,
+    };
     let council = joining::enter(&options, way, &directory, &info, &*clock).await?;
 
     let (to_loops, peers): (Vec<_>, Vec<_>) = (0..options.threads).map(|_| mpsc::unbounded_channel()).unzip();
@@ -323,6 +350,8 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
     // This comes after the bus is served, since all nodes of the cluster may be coming back, and need each other's
     // answers.
     if comes_back.is_some() {
+        loopback.may_return(&addresses, &council.topology().load_full()).await?;
+        tasks::control("introductions", Arc::clone(&council).introduce(addresses.clone(), info.clone()));
         // A new incarnation ends the lease of the last one at once, so the read leases of that one must be over first.
         if council.topology().load().nodes.len() != 1 && !mistake("restart_within_read_lease") {
             tokio::time::sleep(READ_LEASE.saturating_sub(Duration::from_nanos(clock.boot() - started))).await;

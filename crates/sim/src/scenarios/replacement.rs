@@ -53,3 +53,47 @@ fn the_new_node_gets_no_message_that_was_meant_for_the_old_one() {
         assert_eq!(message[2], "for the new node");
     });
 }
+
+async fn readiness(cluster: &Cluster, node: usize) -> u16 {
+    cluster.get(node, "/readyz").await.map_or(0, |(status, _)| status)
+}
+
+#[test]
+fn a_replacement_at_another_address_is_ready_once_it_has_the_vote_of_the_dead_node() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &[]).await;
+        let keys: Vec<String> = (0..100).map(|key| format!("key:{key}")).collect();
+        let mut client = cluster.connect(0).await;
+        for key in &keys {
+            assert_eq!(client.call(&["SET", key, "kept"]).await, "OK");
+        }
+        sim::sleep(100).await;
+        for old in 0..3 {
+            cluster.kill(old);
+            let new = cluster.add(&["--join", &Cluster::address(old + 1)]);
+            cluster.start(new);
+            sim::until(15_000, "the new node is ready", async || readiness(&cluster, new).await == 200).await;
+        }
+        let mut client = cluster.connect(5).await;
+        for key in &keys {
+            assert_eq!(client.call(&["GET", key]).await, "kept");
+        }
+    });
+}
+
+#[test]
+fn a_node_that_cannot_get_its_copies_is_ready_after_a_bounded_time() {
+    sim::run(1, async || {
+        let cluster = Cluster::of(3, &[]).await;
+        let (mut client, value) = (cluster.connect(0).await, "v".repeat(100_000));
+        for key in 0..200 {
+            assert_eq!(client.call(&["SET", &format!("key:{key}"), &value]).await, "OK");
+        }
+        let small = cluster.add(&["--join", &Cluster::address(0), "--maxmemory", "2mb", "--weight", "100"]);
+        cluster.start(small);
+        sim::until(5_000, "the node serves", async || cluster.is_ready(small).await).await;
+        assert_eq!(readiness(&cluster, small).await, 503);
+        sim::until(60_000, "the node is ready", async || readiness(&cluster, small).await == 200).await;
+        assert!(cluster.has_logged(small, "the warm-up has timed out"));
+    });
+}
