@@ -1,6 +1,7 @@
 # A cluster of three nodes. It needs an image and a secret: see docs/install.md.
+# These are the objects that the chart in ops/helm/ringfort renders with its default values.
 
-# Where clients go: any node that serves.
+# Where clients go: any node that is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,6 +27,7 @@ spec:
     - {name: redis, port: 6379}
     - {name: cluster, port: 7379}
     - {name: admin, port: 8379}
+    - {name: replica, port: 9379}
     - {name: bus, port: 16379}
     - {name: beats, port: 16379, protocol: UDP}
 ---
@@ -33,6 +35,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: ringfort
+  labels: {app: ringfort}
 spec:
   maxUnavailable: 1
   selector:
@@ -105,6 +108,8 @@ spec:
             # For `ringfort cluster` inside the pod.
             - name: RINGFORT_PASSWORD
               value: $(RINGFORT_REQUIREPASS)
+            - name: RINGFORT_REPLICA_PORT
+              value: "9379"
             # Of the container's limit below. The rest is for the buffers of clients, and for overhead.
             - name: RINGFORT_MAXMEMORY
               value: 75%
@@ -118,6 +123,7 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: cluster, containerPort: 7379}
             - {name: admin, containerPort: 8379}
+            - {name: replica, containerPort: 9379}
             - {name: bus, containerPort: 16379}
             - {name: beats, containerPort: 16379, protocol: UDP}
           # With the setting admin-auth all, both probes need a user who may run PING:

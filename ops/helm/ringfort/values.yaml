@@ -1,0 +1,65 @@
+# The number of pods. Three survive the loss of one. For the copies of each shard, see `settings.replicas`.
+replicas: 3
+
+image:
+  repository: ringfort
+  # Empty: the chart's appVersion.
+  tag: ""
+  # Names of Secrets for the registry.
+  pullSecrets: []
+
+# Each pod's memory request and limit, and its CPU request.
+memory: 2Gi
+cpu: "1"
+
+# Settings of the nodes, by their names in docs/settings.md.
+settings:
+  # Of `memory`. The rest is for the buffers of clients, and for overhead.
+  maxmemory: 75%
+  # A cache. With noeviction, a full cluster keeps all keys and refuses writes.
+  maxmemory-policy: allkeys-lru
+
+auth:
+  # With both of these, the chart creates the Secret. The first is for clients, and the second only for nodes.
+  password: ""
+  clusterSecret: ""
+  # Only while the cluster secret is changed: see docs/security.md.
+  oldClusterSecret: ""
+  # Otherwise, a Secret with the keys `password` and `cluster-secret` must exist. Empty: it has the release's name.
+  existingSecret: ""
+
+zones:
+  # Spreads the pods over zones, and keeps the copies of a shard in different ones.
+  enabled: true
+  # Leaves a pod pending if it would make the zones uneven.
+  required: false
+
+tls:
+  # Encrypts the connections of clients and nodes, on the same ports. The admin port stays HTTP.
+  enabled: false
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. The certificate must be valid for servers and for clients.
+  existingSecret: ""
+  # Whether clients must present a certificate.
+  authClients: false
+
+volume:
+  # Without a volume, a replaced pod joins as a new node, and the loss of most pods at once needs `cluster recover`.
+  enabled: true
+  # Room for two snapshots of a node's data.
+  size: 4Gi
+  # Empty: the default class.
+  storageClass: ""
+
+disruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  # The labels by which your Prometheus selects its ServiceMonitors.
+  labels: {}
+
+nodeSelector: {}
+tolerations: []
