@@ -62,16 +62,22 @@ export function quoted(bytes, most = 300) {
 }
 
 /**
- * Sixteen bytes a line, as hexadecimal digits and as text.
+ * Lines of bytes, as hexadecimal digits and as text.
  * @param {Uint8Array} array
  * @param {number} offset The position of the first byte.
+ * @param {number} width The bytes in a line.
  */
-export function hexDump(array, offset) {
+export function hexDump(array, offset, width) {
   const lines = [];
-  for (let start = 0; start < array.length; start += 16) {
-    const row = Array.from(array.subarray(start, start + 16));
+  for (let start = 0; start < array.length; start += width) {
+    const row = Array.from(array.subarray(start, start + width));
     const text = row.map((byte) => (isPrintable(byte) ? String.fromCharCode(byte) : ".")).join("");
-    lines.push(`${(offset + start).toString(16).padStart(8, "0")}  ${row.map(hexOf).join(" ").padEnd(47)}  ${text}`);
+    lines.push(
+      `${(offset + start).toString(16).padStart(8, "0")}  ${row
+        .map(hexOf)
+        .join(" ")
+        .padEnd(3 * width - 1)}  ${text}`,
+    );
   }
   return lines.join("\n");
 }

@@ -134,6 +134,7 @@ def test_the_charts_are_full_when_the_page_opens(page, shared, node, client):
     for title in ("Requests", "Hit ratio", "Latency", "Evictions and expiries", "Replication lag", "Forwarded share"):
         expect(card(page, title).locator("canvas")).to_be_visible()
     expect(card(page, "Memory").locator(".legend")).to_contain_text("Limit 1.17 GB")
+    expect(card(page, "Network").locator(".legend li")).to_have_count(4)
     expect(card(page, "Events in this time")).to_contain_text("has joined the cluster")
 
     page.get_by_label("Nodes").select_option(label=node.name)
@@ -364,6 +365,8 @@ def test_refused_writes_show_in_the_health(page):
 def test_a_setting_is_changed_and_a_snapshot_is_saved(page, shared, node, client):
     page.goto(url(node, "actions"))
     dialog = page.get_by_role("dialog")
+    expect(page.get_by_role("row").filter(has_text="repl-backlog-size")).to_contain_text("64 MB")
+    expect(page.get_by_role("row").filter(has_text="appendfsync")).to_contain_text("no effect")
     for value, outcome in (("many", "ERR CONFIG SET failed"), ("7", "The setting is changed.")):
         press(page, "Change maxmemory-samples")
         page.get_by_label("New value").fill(value)
@@ -553,6 +556,22 @@ def test_no_view_is_wider_than_a_phone_and_the_theme_can_be_chosen(page, node, c
     press(page, "Switch between light and dark")
     page.reload()
     expect(page.locator("body")).to_have_css("background-color", "rgb(13, 17, 23)")
+
+
+def test_key_details_fit_a_phone(page, node, client):
+    client("SET", "phone:binary", bytes(range(256)))
+    client("ZADD", "phone:scores", 1.2345678901234567e-300, "m" * 100)
+    cluster = request(node, "GET", "/api/v1/cluster").json
+    for number, known in enumerate(cluster["nodes"]):
+        known["address"] = f"ringfort-{number}.ringfort.production.svc.cluster.local:6379"
+    page.route("**/api/v1/cluster", lambda route: route.fulfill(body=json.dumps(cluster)))
+    page.route("**/api/v1/cluster?*", lambda route: None)
+    page.set_viewport_size({"width": 360, "height": 700})
+    for key, text in (("phone:binary", "f8 f9"), ("phone:scores", "e-300")):
+        page.goto(url(node, f"keys?key={key}"))
+        expect(page.locator(".detail .scroll")).to_contain_text(text)
+        overflow = "boxes => boxes.map(box => box.scrollWidth - box.clientWidth)"
+        assert page.locator(".detail, .detail .facts, .detail .scroll").evaluate_all(overflow) == [0, 0, 0], key
 
 
 def test_a_hundred_nodes_stay_readable(page, node):

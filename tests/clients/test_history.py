@@ -8,6 +8,7 @@ import signal
 import time
 
 import pytest
+from redis.crc import key_slot
 
 from console import request
 from nodes import Cluster, ErrorReply
@@ -39,14 +40,13 @@ def history(node, query=""):
 
 def key_of(node):
     """A key of which this node is the primary."""
+    own = id_of(node).encode()
     with node.connect() as client:
-        slots = [
-            (first, last)
-            for first, last, primary, *_ in client("CLUSTER", "SLOTS")
-            if primary[2].decode() == id_of(node)
+        ranges = [
+            range(first, last + 1) for first, last, primary, *_ in client("CLUSTER", "SLOTS") if primary[2] == own
         ]
-        keys = (f"key:{number}" for number in range(1_000))
-        return next(key for key in keys if slots[0][0] <= client("CLUSTER", "KEYSLOT", key) <= slots[0][1])
+    keys = (f"key:{number}" for number in range(1_000))
+    return next(key for key in keys if any(key_slot(key.encode()) in slots for slots in ranges))
 
 
 def id_of(node):

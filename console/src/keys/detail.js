@@ -49,8 +49,8 @@ function Placement({ cluster: { ring, nodes }, slot }) {
   const { primary, replicas } = ring[shard];
   const named = (/** @type {number} */ index) => html`<${NodeName} node=${nodes[index]} />`;
   return html`<div><dt>Shard</dt><dd>${shard}<small> · slot ${slot}</small></dd></div>
-    <div><dt>Primary</dt><dd>${primary === null ? "none" : named(primary)}</dd></div>
-    <div><dt>Replicas</dt><dd>${replicas.length ? replicas.map(named) : "none"}</dd></div>`;
+    <div class="holders"><dt>Primary</dt><dd>${primary === null ? "none" : named(primary)}</dd></div>
+    <div class="holders"><dt>Replicas</dt><dd>${replicas.length ? replicas.map(named) : "none"}</dd></div>`;
 }
 
 /** @param {{ name: Bytes, db: number, cluster?: Cluster, onChange: () => void }} props */

@@ -86,7 +86,8 @@ export const TYPES = {
       // The border of a page may go through a character.
       const whole = length > STRING_PAGE_BYTES ? text.replace(/^\ufffd{1,3}|\ufffd$/g, "") : text;
       const isBinary = whole.includes("\0") || (typeof reply !== "string" && whole.includes("\ufffd"));
-      const value = html`<pre class="scroll value ${isBinary ? "dump" : ""}" tabindex="0">${isBinary ? hexDump(array, Number(from)) : showLines(text)}</pre>`;
+      const width = matchMedia("(width <= 640px)").matches ? 8 : 16;
+      const value = html`<pre class="scroll value ${isBinary ? "dump" : ""}" tabindex="0">${isBinary ? hexDump(array, Number(from), width) : showLines(text)}</pre>`;
       return { rows: array.length ? [[value]] : [], next: end < length ? String(end) : null };
     },
   },
@@ -120,7 +121,7 @@ export const TYPES = {
     columns: [
       ["Rank", "index"],
       ["Member", "wrap"],
-      ["Score", "number"],
+      ["Score", "number score"],
     ],
     ...byIndex(["ZRANGE", "WITHSCORES"], (/** @type {[Bulk, { double: string }?]} */ [member, score]) => [
       element(member),

@@ -145,7 +145,7 @@ export function KeysView({ cluster, params }) {
   return html`
     <form class="toolbar" role="search" onSubmit=${submit}>
       <input key=${search.match} name="match" type="search" class="code grow" defaultValue=${search.match} aria-label="Pattern"
-        placeholder="A name, or a pattern such as user:*" autocapitalize="off" spellcheck=${false} />
+        placeholder="Name or pattern: user:*" autocapitalize="off" spellcheck=${false} />
       <select name="type" aria-label="Type" value=${search.type} onChange=${resubmit}>
         <option value="">All types</option>
         ${Object.keys(TYPES).map((type) => html`<option value=${type}>${type}</option>`)}
