@@ -2,7 +2,6 @@
 
 use std::{io, time::Duration};
 
-use super::tls::TlsArgs;
 use crate::{
     control::report::Report,
     import::{Address, Connection, Error},
@@ -11,37 +10,9 @@ use crate::{
 /// How long the node may take to answer.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// How a client gets in.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Login<'a> {
-    /// The user to log in as; `None`: `default`.
-    pub(super) user: Option<&'a str>,
-    /// The user's password.
-    pub(super) password: Option<&'a str>,
-    /// Whether it speaks TLS.
-    pub(super) tls: &'a TlsArgs,
-}
-
 pub(super) struct Client(Connection);
 
 impl Client {
-    pub(super) fn connect(address: &str, login: Login<'_>) -> Result<Self, String> {
-        Self::open(&Self::address(address, login)?)
-    }
-
-    /// The address of a node, with all that is needed to log in there.
-    pub(super) fn address(address: &str, login: Login<'_>) -> Result<Address, String> {
-        let mut address: Address = address.parse()?;
-        address.user = login.user.map(str::to_owned).or(address.user);
-        address.password = login.password.map(str::to_owned).or(address.password);
-        if address.user.is_some() {
-            // A user may need none.
-            address.password.get_or_insert_default();
-        }
-        address.tls = login.tls.with_node(&address);
-        Ok(address)
-    }
-
     pub(super) fn open(address: &Address) -> Result<Self, String> {
         match Connection::open(address, LIMIT) {
             Ok(connection) => Ok(Self(connection)),

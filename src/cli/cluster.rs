@@ -7,10 +7,10 @@ use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use ringfort_cluster::{council::Blocked, events::utc};
 
 use super::{
-    client::{Client, Login},
-    events, load, loss,
-    tls::TlsArgs,
-    usage,
+    client::Client,
+    events, labels, load,
+    login::{Login, LoginArgs},
+    loss, usage,
 };
 use crate::{
     control::status::{DataLoss, NodeStatus, Status},
@@ -25,20 +25,11 @@ const NO_HEIR: &str = "no other node is left to take over the remaining shards. 
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// A node of the cluster: HOST:PORT
-    #[arg(long, short, global = true, default_value = "127.0.0.1:6379", env = "RINGFORT_NODE")]
-    node: String,
-    /// The user to log in as [default: the user `default`]
-    #[arg(long, global = true, env = "RINGFORT_USER")]
-    user: Option<String>,
-    /// The nodes' password
-    #[arg(long, global = true, env = "RINGFORT_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: LoginArgs,
     /// Prints JSON and no progress
     #[arg(long, global = true)]
     json: bool,
-    #[command(flatten)]
-    tls: TlsArgs,
     #[command(subcommand)]
     action: Action,
 }
@@ -97,8 +88,8 @@ enum Action {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), String> {
-    let login = Login { user: args.user.as_deref(), password: args.password.as_deref(), tls: &args.tls };
-    let mut client = Client::connect(&args.node, login)?;
+    let login = &args.login.resolve()?;
+    let mut client = login.connect()?;
     match &args.action {
         Action::Status => show(&mut client, login, args.json),
         Action::Events { follow } => {
@@ -228,7 +219,7 @@ fn read(text: &str) -> Result<Status, String> {
     Ok(status)
 }
 
-fn done(client: &mut Client, login: Login<'_>, json: bool, text: &str) -> Result<(), String> {
+fn done(client: &mut Client, login: &Login, json: bool, text: &str) -> Result<(), String> {
     if json {
         return check_majority(&print(client, login, true)?);
     }
@@ -260,13 +251,13 @@ fn wait(
     }
 }
 
-fn show(client: &mut Client, login: Login<'_>, json: bool) -> Result<(), String> {
+fn show(client: &mut Client, login: &Login, json: bool) -> Result<(), String> {
     let status = print(client, login, json)?;
     check_format(&status).and_then(|()| check_majority(&status))
 }
 
 /// Prints the status, and returns it.
-fn print(client: &mut Client, login: Login<'_>, json: bool) -> Result<Status, String> {
+fn print(client: &mut Client, login: &Login, json: bool) -> Result<Status, String> {
     let text = client.call(&["RINGFORT", "STATUS"])?;
     let status = read(&text)?;
     let figures = usage::gather(client, &status, login);
@@ -277,7 +268,7 @@ fn print(client: &mut Client, login: Login<'_>, json: bool) -> Result<Status, St
     Ok(status)
 }
 
-/// The status as tables of at most 100 columns.
+/// The status as tables. They have at most 100 columns, unless the name of a node or a zone needs more.
 fn table(status: &Status, figures: &[usage::Figures]) -> String {
     let mut text = format!(
         "cluster {}  version {}  {} shards: {} without primary, {} short of copies, {} moves left\nreplication mode: {}\n\n",
@@ -301,8 +292,12 @@ fn table(status: &Status, figures: &[usage::Figures]) -> String {
             "{shards} shards refuse writes: they have fewer replicas than min-replicas-to-write\n\n"
         ));
     }
+    let label = |node: &NodeStatus| {
+        labels::label(&node.address, status.nodes.iter().map(|node| node.address.as_str()))
+    };
+    let width = labels::width(status.nodes.iter().map(label), 23);
     text.push_str(&format!(
-        "{:<10}{:<24}{:<9}{:>11}  {:<8}{:>8}{:>9}{:>9}{:>10}\n",
+        "{:<10}{:<width$} {:<9}{:>11}  {:<8}{:>8}{:>9}{:>9}{:>10}\n",
         "node", "address", "state", "incarnation", "raft", "primary", "replica", "in sync", "lag"
     ));
     for node in &status.nodes {
@@ -312,9 +307,9 @@ fn table(status: &Status, figures: &[usage::Figures]) -> String {
             (false, false) => "learner",
         };
         text.push_str(&format!(
-            "{:<10}{:<24}{:<9}{:>11}  {:<8}{:>8}{:>9}{:>9}{:>10}\n",
+            "{:<10}{:<width$} {:<9}{:>11}  {:<8}{:>8}{:>9}{:>9}{:>10}\n",
             &node.id[..8],
-            shorten(&node.address, 23),
+            label(node),
             if node.unreachable && node.state != "dead" { "down" } else { &node.state },
             node.incarnation,
             council,
@@ -348,13 +343,6 @@ fn losses(status: &Status) -> String {
     let line =
         |loss: &DataLoss| format!("data was lost at {}: {}\n", utc(loss.time_ms), escape::line(&loss.text));
     status.losses.iter().map(line).collect()
-}
-
-pub(super) fn shorten(text: &str, most: usize) -> String {
-    match text.char_indices().rev().nth(most.saturating_sub(2)) {
-        Some((start, _)) if text.chars().count() > most => format!("…{}", &text[start..]),
-        _ => text.to_owned(),
-    }
 }
 
 fn lag(bytes: u64) -> String {
@@ -455,8 +443,10 @@ mod tests {
 
     #[test]
     fn the_table_fits_100_columns() {
-        let text = table(&crowded(), &[usage::Figures::default()]);
+        let mut status = crowded();
+        status.nodes[0].address = "ringfort-100.ringfort-nodes.default.svc:65535".into();
+        let text = table(&status, &[usage::Figures::default()]);
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
-        assert!(text.contains("leader") && text.contains(":65535"));
+        assert!(text.contains("leader") && text.contains("ringfort-100…:65535"));
     }
 }

@@ -2,11 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::{
-    client::{Client, Login},
-    cluster::status,
-    tls::TlsArgs,
-};
+use super::{client::Client, cluster::status, login::LoginArgs};
 use crate::{
     log::escape,
     ops::doctor::{Cluster, Finding, Patient, diagnose},
@@ -23,26 +19,16 @@ const FAILED: u8 = 2;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// A node of the cluster: HOST:PORT. The other nodes are checked, too
-    #[arg(long, short, default_value = "127.0.0.1:6379", env = "RINGFORT_NODE")]
-    node: String,
-    /// The user to log in as [default: the user `default`]
-    #[arg(long, env = "RINGFORT_USER")]
-    user: Option<String>,
-    /// The nodes' password
-    #[arg(long, env = "RINGFORT_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: LoginArgs,
     /// Prints JSON
     #[arg(long)]
     json: bool,
-    #[command(flatten)]
-    tls: TlsArgs,
 }
 
 /// Looks, and says what it finds. The exit code is 0 if there is nothing to do, 1 if there is, 2 if it could not look.
 pub(super) fn run(args: &Args) -> ExitCode {
-    let login = Login { user: args.user.as_deref(), password: args.password.as_deref(), tls: &args.tls };
-    let cluster = match Client::connect(&args.node, login).and_then(|client| look(client, login)) {
+    let cluster = match look(&args.login) {
         Ok(cluster) => cluster,
         Err(error) => {
             eprintln!("ringfort: {error}");
@@ -60,19 +46,19 @@ pub(super) fn run(args: &Args) -> ExitCode {
 }
 
 /// Asks a node how the cluster is, and each living node how itself is.
-fn look(mut client: Client, login: Login<'_>) -> Result<Cluster, String> {
+fn look(args: &LoginArgs) -> Result<Cluster, String> {
+    let login = args.resolve()?;
+    let mut client = login.connect()?;
     let status = status(&mut client)?;
     let alive = status.nodes.iter().filter(|node| node.state != "dead");
     let nodes = alive.map(|node| {
         let report = match node.id == status.asked {
             true => client.report(),
-            false => {
-                Client::connect(&node.address_for(login.tls.tls), login).and_then(|mut other| other.report())
-            }
+            false => login.address_of(node).and_then(|address| Client::open(&address)?.report()),
         };
         Patient { node: node.clone(), report }
     });
-    Ok(Cluster { nodes: nodes.collect(), status, redis_cli: login.tls.redis_cli() })
+    Ok(Cluster { nodes: nodes.collect(), status, redis_cli: args.tls.redis_cli() })
 }
 
 fn text(cluster: &Cluster, findings: &[Finding]) -> String {

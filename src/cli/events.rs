@@ -8,12 +8,10 @@ use std::{
 
 use ringfort_cluster::events::utc;
 
-use super::{
-    client::{Client, Login},
-    cluster::status,
-};
+use super::{client::Client, cluster::status, login::Login};
 use crate::{
     control::events::{Told, ToldEvent},
+    import::Address,
     log::escape,
 };
 
@@ -33,7 +31,7 @@ pub(super) struct Form {
 }
 
 /// Shows the events that are kept, and then those that come if that is wanted.
-pub(super) fn show(mut client: Client, login: Login<'_>, form: Form) -> Result<(), String> {
+pub(super) fn show(mut client: Client, login: &Login, form: Form) -> Result<(), String> {
     let mut newest = 0;
     let mut others = Vec::new();
     loop {
@@ -45,11 +43,11 @@ pub(super) fn show(mut client: Client, login: Login<'_>, form: Form) -> Result<(
                     return told.without_majority_ms.map_or(Ok(()), |_| Err(OLD.into()));
                 }
                 if others.is_empty() || !told.events.is_empty() {
-                    others = addresses(&mut client, login.tls.tls).unwrap_or(others);
+                    others = addresses(&mut client, login).unwrap_or(others);
                 }
             }
             Err(error) if !form.follow || others.is_empty() => return Err(error),
-            Err(error) => client = find(&others, login).ok_or(error)?,
+            Err(error) => client = find(&others).ok_or(error)?,
         }
         sleep(POLL);
     }
@@ -63,16 +61,16 @@ fn ask(client: &mut Client, newest: u64) -> Result<Told, String> {
 }
 
 /// Where all nodes are, so that another one can be asked when this one dies.
-fn addresses(client: &mut Client, tls: bool) -> Result<Vec<String>, String> {
-    Ok(status(client)?.nodes.iter().map(|node| node.address_for(tls)).collect())
+fn addresses(client: &mut Client, login: &Login) -> Result<Vec<Address>, String> {
+    Ok(status(client)?.nodes.iter().filter_map(|node| login.address_of(node).ok()).collect())
 }
 
 /// Any node that answers and knows what is agreed on.
-fn find(addresses: &[String], login: Login<'_>) -> Option<Client> {
+fn find(addresses: &[Address]) -> Option<Client> {
     let tries = PATIENCE.as_millis() / POLL.as_millis();
     (0..tries).find_map(|_| {
         let found = addresses.iter().find_map(|address| {
-            let mut client = Client::connect(address, login).ok()?;
+            let mut client = Client::open(address).ok()?;
             ask(&mut client, u64::MAX).ok().filter(|told| told.without_majority_ms.is_none())?;
             Some(client)
         });

@@ -67,10 +67,10 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
     let Choice { db, pattern } = args.target.choice();
     let options = Options {
         source: Address {
-            tls: args.source.tls.as_ref().map(|_| args.target.tls.trust()),
+            tls: args.source.tls.as_ref().map(|_| args.target.login.tls.trust()),
             ..args.source.clone()
         },
-        node: args.target.node(),
+        node: args.target.node()?,
         choice: Choice { db: db.or(args.source.db), pattern },
         existing: if args.target.replace { Existing::Overwrite } else { Existing::Refuse },
         expiry: Expiry::AfterRun,

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, thread::sleep, time::Duration};
 
 use serde::de::DeserializeOwned;
 
-use super::{client::Client, cluster::shorten, usage};
+use super::{client::Client, labels, usage};
 use crate::{
     commands::load::{BigKey, BigKeys, HotKeys, KeyName},
     control::balancer::DryRun,
@@ -42,7 +42,7 @@ pub(super) fn name(name: &KeyName) -> String {
 }
 
 fn primary(address: Option<&str>) -> String {
-    shorten(&escape::line(address.unwrap_or("-")), 21)
+    escape::line(address.unwrap_or("-"))
 }
 
 pub(super) fn hot_keys(client: &mut Client, count: u16, json: bool) -> Result<(), String> {
@@ -51,24 +51,27 @@ pub(super) fn hot_keys(client: &mut Client, count: u16, json: bool) -> Result<()
         println!("{}", serde_json::json!(hot));
         return Ok(());
     }
-    println!("{:<24}{:>12}{:>8}", "node", "requests/s", "share");
+    let addresses = hot.nodes.iter().map(|node| &node.address).chain(&hot.missing);
+    let addresses = addresses.chain(hot.keys.iter().filter_map(|key| key.primary.as_ref()));
+    let width = labels::width(addresses.map(|address| primary(Some(address))), 21);
+    println!("{:<width$}   {:>12}{:>8}", "node", "requests/s", "share");
     let total = hot.nodes.iter().map(|node| node.requests_per_second).sum::<u64>().max(1);
     for node in &hot.nodes {
         let share = node.requests_per_second * 100 / total;
-        println!("{:<24}{:>12}{share:>6} %", primary(Some(&node.address)), node.requests_per_second);
+        println!("{:<width$}   {:>12}{share:>6} %", primary(Some(&node.address)), node.requests_per_second);
     }
-    hot.missing.iter().for_each(|address| println!("{:<24}does not answer", primary(Some(address))));
+    hot.missing.iter().for_each(|address| println!("{:<width$}   does not answer", primary(Some(address))));
     if hot.keys.is_empty() {
         println!("\nNo key was used often enough to be sampled in the last ten seconds.");
         return Ok(());
     }
     println!(
-        "\n{:>10}{:>10}{:>11}{:>7}  {:<22}{:>5}{:>4}  key",
+        "\n{:>10}{:>10}{:>11}{:>7}  {:<width$} {:>5}{:>4}  key",
         "requests/s", "writes/s", "traffic/s", "shard", "primary", "nodes", "db"
     );
     for key in &hot.keys {
         println!(
-            "{:>10}{:>10}{:>11}{:>7}  {:<22}{:>5}{:>4}  {}",
+            "{:>10}{:>10}{:>11}{:>7}  {:<width$} {:>5}{:>4}  {}",
             key.requests_per_second,
             key.writes_per_second,
             size(key.bytes_per_second),
@@ -106,16 +109,17 @@ pub(super) fn big_keys(client: &mut Client, count: u16, json: bool) -> Result<()
         println!("{}", serde_json::json!({ "visited": visited, "keys": keys }));
         return Ok(());
     }
+    let width = labels::width(keys.iter().map(|key| primary(key.primary.as_deref())), 21);
     println!("The {} biggest of {visited} keys:\n", keys.len());
     println!(
-        "{:>10}  {:<7}{:>12}{:>7}  {:<22}{:>3}  key",
+        "{:>10}  {:<7}{:>12}{:>7}  {:<width$} {:>3}  key",
         "memory", "type", "length", "shard", "primary", "db"
     );
     for key in &keys {
         let (memory, primary, name) =
             (size(key.bytes as u64), primary(key.primary.as_deref()), name(&key.name));
         println!(
-            "{memory:>10}  {:<7}{:>12}{:>7}  {primary:<22}{:>3}  {name}",
+            "{memory:>10}  {:<7}{:>12}{:>7}  {primary:<width$} {:>3}  {name}",
             key.kind, key.length, key.shard, key.name.db
         );
     }

@@ -24,7 +24,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result<(), String> {
     let options = Options {
         path: args.path.clone(),
-        node: args.target.node(),
+        node: args.target.node()?,
         choice: args.target.choice(),
         replace: args.target.replace,
         partial: args.partial,

@@ -10,7 +10,7 @@ use crate::{
 pub(super) struct TlsArgs {
     /// Connects to the node with TLS
     #[arg(long, global = true)]
-    pub(super) tls: bool,
+    tls: bool,
     /// Certificate authorities for verifying the server [default: those of the system]
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<String>,

@@ -1,18 +1,14 @@
 //! What `ringfort import` and `ringfort restore` have in common: the cluster that gets the data, and what is said at the
 //! end.
 
-use super::{client::Client, tls::TlsArgs};
+use super::{client::Client, login::LoginArgs};
 use crate::import::{Address, Choice, Refused, follow::Summary};
 
 /// Where the data goes, and which part of it.
 #[derive(Debug, clap::Args)]
 pub(super) struct Target {
-    /// A node of the target cluster: HOST:PORT
-    #[arg(long, short, default_value = "127.0.0.1:6379", env = "RINGFORT_NODE")]
-    node: Address,
-    /// The nodes' password
-    #[arg(long, env = "RINGFORT_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    pub(super) login: LoginArgs,
     /// Writes into a cluster that has keys already, and overwrites those with the same names
     #[arg(long)]
     pub(super) replace: bool,
@@ -22,22 +18,18 @@ pub(super) struct Target {
     /// Only keys of this database
     #[arg(long)]
     db: Option<u8>,
-    #[command(flatten)]
-    pub(super) tls: TlsArgs,
 }
 
 impl Target {
-    /// The node, with its password.
-    pub(super) fn node(&self) -> Address {
-        let password = self.password.clone().or_else(|| self.node.password.clone());
-        Address { password, tls: self.tls.with_node(&self.node), ..self.node.clone() }
+    /// The node, with the login.
+    pub(super) fn node(&self) -> Result<Address, String> {
+        Ok(self.login.resolve()?.address())
     }
 
     /// Leaves a note among the events of the cluster.
     pub(super) fn note(&self, text: &str) {
-        let node = self.node();
         // Nothing depends on it.
-        let _ = Client::open(&node).and_then(|mut client| client.call(&["RINGFORT", "NOTE", text]));
+        let _ = self.node().and_then(|node| Client::open(&node)?.call(&["RINGFORT", "NOTE", text]));
     }
 
     /// Which keys.

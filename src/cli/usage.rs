@@ -8,10 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{
-    client::{Client, Login},
-    cluster::shorten,
-};
+use super::{client::Client, labels, login::Login};
 use crate::{
     control::{
         report::Report,
@@ -51,14 +48,14 @@ impl From<Report> for Figures {
 }
 
 /// The figures of the nodes of `status`, in their order. `client` is connected to the node that gave the status.
-pub(super) fn gather(client: &mut Client, status: &Status, login: Login<'_>) -> Vec<Figures> {
+pub(super) fn gather(client: &mut Client, status: &Status, login: &Login) -> Vec<Figures> {
     let mut figures = vec![Figures::default(); status.nodes.len()];
     let (answer, answers) = crossbeam_channel::unbounded();
     for (index, node) in status.nodes.iter().enumerate() {
         if node.id == status.asked {
             figures[index] = client.report().map(Figures::from).unwrap_or_default();
         } else if node.state != "dead"
-            && let Ok(address) = Client::address(&node.address_for(login.tls.tls), login)
+            && let Ok(address) = login.address_of(node)
         {
             let answer = answer.clone();
             // A thread that is late ends with the process. One that cannot start leaves its figures unknown.
@@ -95,13 +92,16 @@ pub(super) fn add_to_json(status: &str, figures: &[Figures]) -> Result<Value, St
 
 /// A table with a row for each node.
 pub(super) fn table(nodes: &[NodeStatus], figures: &[Figures]) -> String {
+    let zone = |node: &NodeStatus| {
+        if node.zone.is_empty() { "-".into() } else { node.zone.escape_debug().to_string() }
+    };
+    let width = labels::width(nodes.iter().map(zone), 23) + 1;
     let row = |[id, zone, weight, keys, used, replicas, limit]: [&str; 7]| {
-        format!("{id:<10}{zone:<24}{weight:>6} {keys:>12} {used:>11} {replicas:>11} {limit:>17}\n")
+        format!("{id:<10}{zone:<width$}{weight:>6} {keys:>12} {used:>11} {replicas:>11} {limit:>17}\n")
     };
     let mut text = row(["node", "zone", "weight", "keys", "memory", "replicas", "limit"]);
     let unknown = || "-".to_owned();
     for (node, figures) in nodes.iter().zip(figures) {
-        let zone = if node.zone.is_empty() { unknown() } else { node.zone.escape_debug().to_string() };
         let limit = match (figures.maxmemory, figures.memory_limit) {
             (_, None) => unknown(),
             (_, Some(0)) => "none".into(),
@@ -110,7 +110,7 @@ pub(super) fn table(nodes: &[NodeStatus], figures: &[Figures]) -> String {
         };
         text.push_str(&row([
             &node.id[..8],
-            &shorten(&zone, 23),
+            &zone(node),
             &node.weight.to_string(),
             &figures.keys.map_or_else(unknown, |keys| keys.to_string()),
             &figures.used_memory.map_or_else(unknown, size),

@@ -24,7 +24,7 @@ use self::{
     screen::Screen,
     source::{Snapshot, Source},
 };
-use super::{client::Login, tls::TlsArgs};
+use super::login::LoginArgs;
 use crate::runtime::tasks;
 
 /// The time between two looks at the cluster.
@@ -38,27 +38,17 @@ const PAGE: isize = 10;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// A node of the cluster: HOST:PORT. If it fails, another one is used
-    #[arg(long, short, default_value = "127.0.0.1:6379", env = "RINGFORT_NODE")]
-    node: String,
-    /// The user to log in as [default: the user `default`]
-    #[arg(long, env = "RINGFORT_USER")]
-    user: Option<String>,
-    /// The nodes' password
-    #[arg(long, env = "RINGFORT_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: LoginArgs,
     /// Prints the screen once, as text. That is the default if the output is not a terminal
     #[arg(long)]
     once: bool,
-    #[command(flatten)]
-    tls: TlsArgs,
 }
 
 type Update = Result<Snapshot, String>;
 
 pub(super) fn run(args: &Args) -> Result<(), String> {
-    let login = Login { user: args.user.as_deref(), password: args.password.as_deref(), tls: &args.tls };
-    let mut source = Source::connect(&args.node, login)?;
+    let mut source = Source::connect(args.login.resolve()?)?;
     let screen = Screen::new(source.look()?);
     if args.once || !io::stdout().is_terminal() {
         print!("{}", screen.to_text());

@@ -12,7 +12,7 @@ use ringfort_cluster::events::utc;
 use super::{Update, source::Snapshot};
 use crate::{
     cli::{
-        cluster::shorten,
+        labels,
         load::{name, size},
     },
     commands::load::{Prefix, Prefixes},
@@ -27,6 +27,9 @@ const TEXT_ROWS: usize = 26;
 
 /// Narrower screens leave out the zone and the clients.
 const WIDE_COLUMNS: u16 = 110;
+
+/// The columns that make room for long names, in this order.
+const OPTIONAL_COLUMNS: [&str; 5] = ["clients", "zone", "lag", "shards", "memory"];
 
 const EVENT_ROWS: u16 = 5;
 const BAR_CELLS: usize = 8;
@@ -84,7 +87,7 @@ impl Screen {
         let [header, nodes, keys, events] = Layout::vertical(heights).areas(area);
         let [hot_keys, prefixes] = Layout::horizontal([Constraint::Fill(1); 2]).spacing(2).areas(keys);
         Paragraph::new(vec![self.health(), self.totals()]).wrap(Wrap { trim: true }).render(header, buffer);
-        self.nodes(area.width >= WIDE_COLUMNS).render(nodes, buffer);
+        self.nodes(area.width).render(nodes, buffer);
         self.hot_keys().render(hot_keys, buffer);
         self.prefixes().render(prefixes, buffer);
         self.events().render(events, buffer);
@@ -128,10 +131,16 @@ impl Screen {
         ))
     }
 
-    fn nodes(&self, is_wide: bool) -> Table<'static> {
+    fn label(&self, node: &NodeStatus) -> String {
+        labels::label(&node.address, self.snapshot.status.nodes.iter().map(|node| node.address.as_str()))
+    }
+
+    fn nodes(&self, width: u16) -> Table<'static> {
+        let all = self.snapshot.status.nodes.iter();
+        let fit = |columns: usize| u16::try_from(columns).unwrap_or(u16::MAX);
         let columns = [
-            ("node", 21),
-            ("zone", 12),
+            ("node", fit(labels::width(all.clone().map(|node| self.label(node)), 21))),
+            ("zone", fit(labels::width(all.map(|node| escape::line(&node.zone)), 12))),
             ("role", 8),
             ("shards", 7),
             ("memory", 19),
@@ -139,8 +148,13 @@ impl Screen {
             ("clients", 7),
             ("lag", 8),
         ];
-        let is_shown = |index: &usize| is_wide || !["zone", "clients"].contains(&columns[*index].0);
-        let shown: Vec<usize> = (0..columns.len()).filter(is_shown).collect();
+        let is_shown =
+            |index: &usize| width >= WIDE_COLUMNS || !["zone", "clients"].contains(&columns[*index].0);
+        let mut shown: Vec<usize> = (0..columns.len()).filter(is_shown).collect();
+        for optional in OPTIONAL_COLUMNS {
+            let needed: usize = shown.iter().map(|index| usize::from(columns[*index].1) + 1).sum();
+            shown.retain(|index| needed <= usize::from(width) + 1 || columns[*index].0 != optional);
+        }
         let mut nodes = Vec::from_iter(&self.snapshot.status.nodes);
         nodes.sort_by_key(|node| (node.state == "alive", &node.zone, &node.address));
         let row = |node: &&NodeStatus| {
@@ -169,7 +183,7 @@ impl Screen {
             .find(|figures| figures.id == node.id);
         let figure = |read: fn(&NodeFigures) -> String| figures.map_or_else(|| "-".into(), read);
         [
-            shorten(&node.address, 21),
+            self.label(node),
             escape::line(&node.zone),
             escape::line(role),
             format!("{}+{}", node.primary_of, node.replica_of),

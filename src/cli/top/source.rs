@@ -3,11 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::{
-    cli::{
-        client::{Client, Login},
-        cluster::status,
-        load::ask,
-    },
+    cli::{client::Client, cluster::status, load::ask, login::Login},
     commands::load::{HotKeys, Prefixes},
     control::{events::Told, inspect::figures::Figures, status::Status},
     import::Address,
@@ -31,17 +27,15 @@ pub(super) struct Snapshot {
 
 pub(super) struct Source {
     client: Option<Client>,
-    /// The node that the user has named, with the login.
-    first: Address,
+    login: Login,
     /// The addresses to try next, in order.
-    others: VecDeque<String>,
+    others: VecDeque<Address>,
     looks: u32,
 }
 
 impl Source {
-    pub(super) fn connect(node: &str, login: Login<'_>) -> Result<Self, String> {
-        let first = Client::address(node, login)?;
-        Ok(Self { client: Some(Client::open(&first)?), first, others: VecDeque::new(), looks: 0 })
+    pub(super) fn connect(login: Login) -> Result<Self, String> {
+        Ok(Self { client: Some(login.connect()?), login, others: VecDeque::new(), looks: 0 })
     }
 
     pub(super) fn look(&mut self) -> Result<Snapshot, String> {
@@ -49,7 +43,7 @@ impl Source {
         let status = status(&mut client)?;
         let mut nodes = Vec::from_iter(&status.nodes);
         nodes.sort_by_key(|node| (node.id == status.asked, node.state == "dead"));
-        self.others = nodes.iter().map(|node| node.address_for(self.first.tls.is_some())).collect();
+        self.others = nodes.iter().filter_map(|node| self.login.address_of(node).ok()).collect();
         let samples = self.looks.is_multiple_of(PREFIX_LOOKS);
         self.looks = self.looks.wrapping_add(1);
         let snapshot = Snapshot {
@@ -65,11 +59,8 @@ impl Source {
 
     /// Tries the next of the other nodes, and then the first one: announced addresses may not be reachable from here.
     fn reconnect(&mut self) -> Result<Client, String> {
-        let next = self.others.front().and_then(|address| address.parse::<Address>().ok());
+        let other = self.others.front().and_then(|address| Client::open(address).ok());
         self.others.rotate_left(self.others.len().min(1));
-        let other = next.and_then(|Address { host, port, .. }| {
-            Client::open(&Address { host, port, ..self.first.clone() }).ok()
-        });
-        other.map_or_else(|| Client::open(&self.first), Ok)
+        other.map_or_else(|| self.login.connect(), Ok)
     }
 }
