@@ -19,9 +19,10 @@ use crate::{
     load::Pins,
     loss::{Cause, OutOfSync},
     topology::{
-        Directives, EPOCHS_REMEMBERED, NextRule, Node, NodeInfo, NodeState, Settings, Shard, SlotRule,
-        Topology,
+        DIRECTIVES_LIMIT, Directives, EPOCHS_REMEMBERED, NextRule, Node, NodeInfo, NodeState, Settings,
+        Shard, SlotRule, Topology,
     },
+    upload::{Part, Upload},
 };
 
 /// A request to the council.
@@ -126,6 +127,8 @@ pub enum Change {
     },
     /// An operator has seen the losses up to the event with this number.
     AcknowledgeLoss(u64),
+    /// A part of a change that is too large for one entry.
+    Upload(Part),
 }
 
 impl Change {
@@ -136,6 +139,7 @@ impl Change {
             Self::Note { kind: Kind::Memory, .. } | Self::Announce { .. } => codec::CAPACITY,
             Self::Note { kind: Kind::Degraded | Kind::Resolved, .. } => codec::CAPACITY,
             Self::Note { .. } | Self::EditDirectives(_) => 3,
+            Self::Upload(_) => codec::UPLOADS,
             Self::Raise(format) => *format,
             Self::Pin(_) => codec::LOAD,
             Self::LossyShards(..) | Self::Loss { .. } | Self::AcknowledgeLoss(_) => codec::LOSSES,
@@ -305,6 +309,9 @@ pub enum Refused {
     /// No shard waits for the consent to a loss.
     #[error("no shard is waiting for accept-loss")]
     NoLoss,
+    /// The directives would exceed [`DIRECTIVES_LIMIT`].
+    #[error("all users and cluster-wide settings together cannot take more than {DIRECTIVES_LIMIT} bytes")]
+    TooLarge,
 }
 
 /// What came of a request.
@@ -326,6 +333,7 @@ impl Topology {
             nodes: BTreeMap::new(),
             shards: Vec::new(),
             directives: Directives::default(),
+            upload: Upload::default(),
             slot_rule: SlotRule::default(),
             events: Events::default(),
             default_limit: DefaultLimit::default(),
@@ -403,18 +411,17 @@ impl Topology {
                 }
                 self.settings = Settings { durability: self.settings.durability, ..settings.clone() };
             }
-            Change::SetDirectives(directives) => self.directives.0.extend(directives.0.clone()),
+            Change::SetDirectives(set) => {
+                self.write_directives(set.0.iter().map(|(name, value)| (name, Some(value))))?;
+            }
             Change::EditDirectives(edits) => {
                 if edits.iter().any(|edit| self.directives.0.get(&edit.name) != edit.before.as_ref()) {
                     return Err(Refused::Stale);
                 }
-                for DirectiveEdit { name, after, .. } in edits {
-                    match after {
-                        Some(value) => _ = self.directives.0.insert(name.clone(), value.clone()),
-                        None => _ = self.directives.0.remove(name),
-                    }
-                }
+                self.write_directives(edits.iter().map(|edit| (&edit.name, edit.after.as_ref())))?;
             }
+            // After the last part, the state machine applies the whole change.
+            Change::Upload(part) => self.upload.add(part, version)?,
             Change::ProposeRule { text, by } => {
                 if !self.is_alive(*by) {
                     return Err(Refused::IncarnationOver);
@@ -453,6 +460,26 @@ impl Topology {
         Ok(Outcome { version, refused })
     }
 
+    /// Sets or removes directives: all of them, or none.
+    fn write_directives<'a>(
+        &mut self,
+        values: impl Iterator<Item = (&'a String, Option<&'a String>)>,
+    ) -> Result<(), Refused> {
+        let mut next = self.directives.clone();
+        for (name, value) in values {
+            match value {
+                Some(value) => next.0.insert(name.clone(), value.clone()),
+                None => _ = next.0.remove(name),
+            }
+        }
+        let bytes = next.bytes();
+        if self.supports(codec::UPLOADS) && bytes > DIRECTIVES_LIMIT && bytes > self.directives.bytes() {
+            return Err(Refused::TooLarge);
+        }
+        self.directives = next;
+        Ok(())
+    }
+
     fn admit(&mut self, info: &NodeInfo, version: Version) -> Result<(), Refused> {
         let (mut draining, mut capacity) = (false, None);
         if let Some(known) = self.nodes.get(&info.id) {
@@ -478,6 +505,7 @@ impl Topology {
         if let Some(node) = self.nodes.get_mut(&member.node) {
             node.state = NodeState::Dead;
         }
+        self.upload.cancel(member.node);
         // Nobody else knows whether a key is in its way.
         self.slot_rule.next.take_if(|next| next.by == member);
         let records_eligible = self.uses_durability();
@@ -861,7 +889,17 @@ pub(crate) mod tests {
         assert_eq!((topology.apply(&stale), &topology), (Err(Refused::Stale), &before));
         let sound = Change::EditDirectives(vec![edit("a", Some("1"), Some("2")), edit("b", Some("1"), None)]);
         topology.apply(&sound).unwrap();
-        assert_eq!(topology.directives.0, BTreeMap::from([("a".to_owned(), "2".to_owned())]));
+        assert_eq!(topology.directives, Directives([("a".to_owned(), "2".to_owned())].into()));
+    }
+
+    #[test]
+    fn directives_are_limited_since_the_format_that_has_uploads() {
+        let set = |bytes| Change::SetDirectives(Directives([("a".into(), "x".repeat(bytes))].into()));
+        let mut topology = Topology { format: codec::UPLOADS - 1, ..two_nodes() };
+        topology.apply(&set(DIRECTIVES_LIMIT + 1)).unwrap();
+        topology.format = codec::UPLOADS;
+        assert_eq!(topology.apply(&set(DIRECTIVES_LIMIT + 2)), Err(Refused::TooLarge));
+        topology.apply(&set(DIRECTIVES_LIMIT)).expect("they may always shrink");
     }
 
     #[test]

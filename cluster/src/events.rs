@@ -346,6 +346,7 @@ pub(crate) fn events_of(
         | Change::Configure(_)
         | Change::SetDurability(_)
         | Change::Pin(_)
+        | Change::Upload(_)
         | Change::ProposeRule { .. }
         | Change::SettleRule { .. } => Vec::new(),
     }

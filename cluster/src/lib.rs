@@ -43,9 +43,11 @@ pub mod planner;
 pub mod refusals;
 pub mod ring;
 pub mod room;
+mod shared_map;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod topology;
+pub mod upload;
 
 pub use capacity::{Capacity, DefaultLimit, MemoryLimit};
 pub use change::{Change, DirectiveEdit, Outcome, Refused, ShardChange, Step, Verdict};
@@ -60,6 +62,7 @@ pub use placement::{Placement, place};
 pub use planner::{Limits, Progress, next_steps, progress};
 pub use refusals::Refusals;
 pub use ring::Ring;
+pub use shared_map::SharedMap;
 pub use topology::{
     Address, Directives, NextRule, Node, NodeInfo, NodeState, ReplicaPorts, Settings, Shard, SlotRule,
     Topology,

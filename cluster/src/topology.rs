@@ -17,10 +17,15 @@ use crate::{
     ids::{ClusterId, Epoch, Incarnation, Member, NodeId, Offset, SLOTS, ShardId, Version},
     load::Pins,
     loss::OutOfSync,
+    shared_map::SharedMap,
+    upload::Upload,
 };
 
 /// How many beginnings of epochs a shard remembers. A copy from before the oldest one is made afresh.
 pub const EPOCHS_REMEMBERED: usize = 8;
+
+/// The bytes of the names and values of all [`Directives`].
+pub const DIRECTIVES_LIMIT: usize = 5 << 20;
 
 /// The agreed state of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +43,9 @@ pub struct Topology {
     /// Directives of the server that were set for the whole cluster.
     #[serde(with = "Since::<2>")]
     pub directives: Directives,
+    /// The parts of a large change of directives.
+    #[serde(with = "Since::<{ codec::UPLOADS }>")]
+    pub upload: Upload,
     /// The rule by which keys without a hash tag get their slots.
     #[serde(with = "Since::<2>")]
     pub slot_rule: SlotRule,
@@ -64,7 +72,14 @@ pub struct Topology {
 
 /// Values of directives of the server, by name. Only the server knows what they mean.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Directives(pub BTreeMap<String, String>);
+pub struct Directives(pub SharedMap<String, String>);
+
+impl Directives {
+    /// The size that counts towards [`DIRECTIVES_LIMIT`].
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+}
 
 /// Shows the names only: one of the values is a password.
 impl fmt::Debug for Directives {

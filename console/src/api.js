@@ -1,9 +1,8 @@
 // The client of /api/v1.
 
-/** @import { Command, Paths, Reply } from "./types.js" */
+import { switchTo, token } from "./session.js";
 
-/** The stored half of the session's secret. The other half is a cookie. */
-const TOKEN = "ringfort-token";
+/** @import { Command, Paths, Reply } from "./types.js" */
 
 /** The event on `window` after a request was refused for want of a login. */
 export const UNAUTHORIZED_EVENT = "ringfort-unauthorized";
@@ -35,7 +34,7 @@ export class ApiError extends Error {
  * @param {AbortSignal} [signal]
  */
 async function request(method, path, body, signal) {
-  const headers = { "X-Ringfort-Session": localStorage.getItem(TOKEN) ?? "none", "Content-Type": "application/json" };
+  const headers = { "X-Ringfort-Session": token, "Content-Type": "application/json" };
   const timeout = AbortSignal.timeout(method === "GET" ? GET_TIMEOUT_MS : POST_TIMEOUT_MS);
   const options = {
     method,
@@ -112,13 +111,11 @@ export function statusOf(reply) {
  * @param {string} password
  */
 export async function logIn(user, password) {
-  localStorage.setItem(TOKEN, (await request("POST", "session", { user, password })).token);
+  switchTo((await request("POST", "session", { user, password })).token);
 }
 
 export async function logOut() {
-  try {
-    await request("DELETE", "session");
-  } finally {
-    localStorage.removeItem(TOKEN);
-  }
+  // The token is dropped even if the node does not answer.
+  await request("DELETE", "session").catch(() => undefined);
+  switchTo();
 }

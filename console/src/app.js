@@ -1,6 +1,6 @@
 // The frame of the console: navigation, the live state of the cluster, and the current view.
 
-import { useEffect, useRef, useState } from "../vendor/hooks.js";
+import { useEffect, useRef } from "../vendor/hooks.js";
 import { render } from "../vendor/preact.js";
 import { ActionsView } from "./actions/view.js";
 import { get } from "./api.js";
@@ -90,8 +90,7 @@ function Disconnected({ cluster }) {
   </p>`;
 }
 
-/** @param {{ onLogin: () => void }} props */
-function Console({ onLogin }) {
+function Console() {
   const { view, params } = useRoute();
   const loaded = useCluster();
   const figures = useFigures(loaded.data);
@@ -119,7 +118,7 @@ function Console({ onLogin }) {
       </nav>
       <div class="tools">
         ${status && html`<a class="badge ${level}" href=${link("cluster")}>${status}</a>`}
-        <${Account} onChange=${onLogin} />
+        <${Account} version=${cluster?.version} />
         <${ThemeButton} />
       </div>
     </header>
@@ -137,10 +136,4 @@ function Console({ onLogin }) {
     </footer>`;
 }
 
-/** A login or a logout starts everything again, so nothing of the previous user stays on the page. */
-function App() {
-  const [logins, setLogins] = useState(0);
-  return html`<${Console} key=${logins} onLogin=${() => setLogins(logins + 1)} />`;
-}
-
-render(html`<${App} />`, document.body);
+render(html`<${Console} />`, document.body);

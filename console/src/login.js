@@ -5,13 +5,14 @@ import { ApiError, get, logIn, logOut, UNAUTHORIZED_EVENT } from "./api.js";
 import { show } from "./bytes.js";
 import { useLoad } from "./hooks.js";
 import { html } from "./html.js";
+import { observe } from "./session.js";
 import { LOGIN_EVENT, Modal, submitted } from "./widgets.js";
 
-/** @param {{ onDone: () => void, onClose: () => void }} props */
-function LoginDialog({ onDone, onClose }) {
+/** @param {{ onClose: () => void }} props */
+function LoginDialog({ onClose }) {
   const [error, setError] = useState("");
   const submit = submitted(({ user, password }) =>
-    logIn(user, password).then(onDone, (failure) => setError(ApiError.from(failure).message)),
+    logIn(user, password).catch((failure) => setError(ApiError.from(failure).message)),
   );
   return html`<${Modal} title="Log in" onClose=${onClose}>
     <form class="stack" onSubmit=${submit}>
@@ -27,11 +28,16 @@ function LoginDialog({ onDone, onClose }) {
   <//>`;
 }
 
-/** @param {{ onChange: () => void }} props */
-export function Account({ onChange }) {
+/** @param {{ version?: number }} props A new version of the topology may have changed the user. */
+export function Account({ version }) {
   const [isOpen, setOpen] = useState(false);
   const [refusals, setRefusals] = useState(0);
-  const session = useLoad((signal) => get("session", signal), { every: 30_000, refresh: refusals }).data;
+  const load = async (/** @type {AbortSignal} */ signal) => {
+    const answer = await get("session", signal);
+    observe(answer);
+    return answer;
+  };
+  const session = useLoad(load, { every: 30_000, refresh: `${refusals} ${version}` }).data;
   useEffect(() => {
     const listening = new AbortController();
     addEventListener(LOGIN_EVENT, () => setOpen(true), listening);
@@ -42,6 +48,6 @@ export function Account({ onChange }) {
   return html`
     ${user && html`<span class="note user" title="The ACL user of this console">${show(user, 40)}</span>`}
     ${!session?.has_session && html`<button type="button" onClick=${() => setOpen(true)}>${session?.user ? "Switch user" : "Log in"}</button>`}
-    ${(session?.has_session || session?.has_ended) && html`<button type="button" onClick=${() => logOut().then(onChange, onChange)}>Log out</button>`}
-    ${isOpen && html`<${LoginDialog} onDone=${onChange} onClose=${() => setOpen(false)} />`}`;
+    ${(session?.has_session || session?.has_ended) && html`<button type="button" onClick=${logOut}>Log out</button>`}
+    ${isOpen && html`<${LoginDialog} onClose=${() => setOpen(false)} />`}`;
 }

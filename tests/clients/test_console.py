@@ -490,11 +490,85 @@ def test_a_user_has_exactly_its_own_rights(page):
             page.goto(url(node, "keys?key=mine:1"))
             expect(detail).to_contain_text("my value")
             press(page, "Log out")
-            expect(detail).to_contain_text("Authentication is required.")
+            expect(card(page, "Keys")).to_contain_text("Authentication is required.")
+            assert "mine:1" not in page.content() + page.url
             assert client("CONFIG", "SET", "admin-auth", "reads") == "OK"
             page.goto(url(node, "cluster"))
             page.reload()
             expect(page.locator("main")).to_have_text("ClusterAuthentication is required.Log in")
+
+
+def log_in(page, user):
+    press(page.locator(".tools"), "Switch user")
+    page.get_by_label("User", exact=True).fill(user)
+    page.get_by_label("Password").fill("secret")
+    page.keyboard.press("Enter")
+    expect(page.locator(".user")).to_have_text(user)
+
+
+def test_nothing_of_a_user_remains_in_any_tab(page, node, client):
+    assert client("ACL", "SETUSER", "ann", "on", ">secret", "~*", "+@all") == "OK"
+    tabs = [page, page.context.new_page()]
+    for tab in tabs:
+        tab.goto(url(node, "cli"))
+    for is_disabled in (False, True):
+        log_in(page, "ann")
+        for tab in tabs:
+            expect(tab.locator(".user")).to_have_text("ann")
+            expect(run(tab, "ECHO private")).to_contain_text("private")
+        if is_disabled:
+            assert client.pipeline([("ACL", "SETUSER", "ann", state) for state in ("off", "on")]) == ["OK", "OK"]
+            for tab in tabs:
+                expect(tab.locator(".user")).to_have_text("session expired")
+                expect(tab.locator(".entry")).to_have_count(0)
+        press(page, "Log out")
+        for tab in tabs:
+            expect(tab.locator(".user")).to_have_text("default")
+            tab.get_by_role("combobox").press("ArrowUp")
+            expect(tab.get_by_role("combobox")).to_have_value("")
+            assert "private" not in tab.content() + tab.evaluate("JSON.stringify([localStorage, sessionStorage])")
+    assert client("ACL", "DELUSER", "ann") == 1
+
+
+@contextlib.contextmanager
+def proxy(nodes):
+    """Publishes the console of each node under the path of its index. Yields the URL."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def forward(self):
+            _, index, path = self.path.split("/", 2)
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            with contextlib.suppress(OSError):
+                answer = request(nodes[int(index)], self.command, f"/{path}", body, dict(self.headers))
+                self.send_response_only(answer.status)
+                for name, value in answer.headers.items():
+                    self.send_header(name, value)
+                self.end_headers()
+                self.wfile.write(answer.text.encode())
+
+        do_GET = do_POST = do_DELETE = forward
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def test_consoles_behind_prefixes_and_port_mappings_keep_their_logins(page, shared, node, client):
+    assert client("ACL", "SETUSER", "bob", "on", ">secret", "+@all") == "OK"
+    with proxy(shared.nodes) as first, proxy(shared.nodes) as second:
+        consoles = [f"{first}/0/", f"{first}/1/", f"{second}/0/"]
+        for console in consoles:
+            page.goto(console + "#/cli")
+            log_in(page, "bob")
+        for console in consoles:
+            page.goto(console + "#/cli")
+            expect(run(page, "ACL WHOAMI")).to_contain_text("bob")
+            press(page, "Log out")
+            expect(page.locator(".user")).to_have_text("default")
+    assert client("ACL", "DELUSER", "bob") == 1
 
 
 class OtherSite(http.server.BaseHTTPRequestHandler):

@@ -160,6 +160,20 @@ def test_a_session_needs_its_cookie_and_its_token_and_ends_with_its_user(node):
         assert run(node, "ACL WHOAMI", **session).status == 401, ending
 
 
+def test_an_ended_session_stays_ended_and_numbers_keep_their_digits(node):
+    for there_and_back in (["off", "on"], ["<hers", ">hers"]):
+        run(node, "ACL SETUSER ann on >hers +ping")
+        login = request(node, "POST", "/api/v1/session", {"user": "ann", "password": "hers"})
+        session = {"Cookie": login.headers["Set-Cookie"].split(";")[0], "X-Ringfort-Session": login.json["token"]}
+        assert run(node, "PING", **session).status == 200
+        run(node, *(["ACL", "SETUSER", "ann", rule] for rule in there_and_back))
+        assert run(node, "PING", **session).status == 401, there_and_back
+
+    numbers = ["12345678901234567890123", "255.06902573942170", "0.10", "1e3", "-0", "1E+400"]
+    body = '{"commands": [' + ", ".join(f'["ECHO",  {number} ]' for number in numbers) + "]}"
+    assert request(node, "POST", "/api/v1/commands", body.encode()).json["replies"] == numbers
+
+
 def test_waiting_commands_and_full_client_lists_leave_the_views_and_health_checks_alone(node):
     with node.connect() as client, concurrent.futures.ThreadPoolExecutor(64) as pool:
         assert client("CLIENT", "PAUSE", PATIENCE * 1_000, "WRITE") == "OK"
@@ -194,8 +208,9 @@ connection = http.client.HTTPConnection(sys.argv[1], 8379, timeout=30)
 connection.request("POST", "/api/v1/commands", sys.argv[2], {"Content-Type": "application/json"})
 print(connection.getresponse().read().decode())
 """
+    put_log = script.replace('"POST", "/api/v1/commands"', '"PUT", "/log?filter=info"')
 
-    def from_machine(number, host, command):
+    def from_machine(number, host, command, script=script):
         arguments = [sys.executable, "-c", script, host, json.dumps({"commands": [command]})]
         done = subprocess.run([*network.place(number)[2], *arguments], capture_output=True, timeout=PATIENCE)
         return done.stdout.decode()
@@ -205,7 +220,10 @@ print(connection.getresponse().read().decode())
         node.run(binary(), "--bind", host, "127.0.0.1")
         cluster.until("it serves its own machine", lambda: "PONG" in from_machine(0, "127.0.0.1", "PING"))
         assert "protected mode" in json.loads(from_machine(1, host, "PING"))["error"]
+        assert "protected mode" in from_machine(1, host, "", put_log)
+        assert "the log filter is info" in from_machine(0, "127.0.0.1", "", put_log)
         assert "OK" in from_machine(0, "127.0.0.1", "CONFIG SET protected-mode no")
+        assert "the log filter is info" in from_machine(1, host, "", put_log)
         assert f"addr={network.host(1)}:" in from_machine(1, host, "CLIENT INFO")
 
 

@@ -197,16 +197,11 @@ impl LogFile {
         let votes_only = records.iter().all(|record| matches!(record, Record::Vote(_)));
         let purges = records.iter().any(|record| matches!(record, Record::Purge(_)));
         let body = encode(&records);
-        if body.len() > codec::RECORD_LIMIT {
-            return Err(Fatal::Raft(format!(
-                "a record of {} bytes exceeds the size limit of the Raft log",
-                body.len()
-            )));
-        }
         let frame = disk::frame(self.generation, &body);
         records.into_iter().for_each(|record| self.image.take(record));
         let room = self.live_segment().capacity - if votes_only { 0 } else { KEPT_FOR_VOTES };
-        let fits = self.end + frame.len() as u64 <= room;
+        // A compaction gives each record a frame of its own.
+        let fits = body.len() <= codec::RECORD_LIMIT && self.end + frame.len() as u64 <= room;
         let written = if fits && !(purges && self.is_crowded()) {
             self.live_segment().write(self.end, &frame).map(|()| self.end += frame.len() as u64)
         } else {
@@ -221,7 +216,14 @@ impl LogFile {
         let generation = self.generation + 1;
         let mut bytes = Vec::new();
         for record in self.image.records() {
-            bytes.extend_from_slice(&disk::frame(generation, &encode(&[record])));
+            let body = encode(&[record]);
+            if body.len() > codec::RECORD_LIMIT {
+                return Err(Fatal::Raft(format!(
+                    "a record of {} bytes exceeds the size limit of the Raft log",
+                    body.len()
+                )));
+            }
+            bytes.extend_from_slice(&disk::frame(generation, &body));
         }
         let end = HEAD + bytes.len() as u64;
         let spare = 1 - self.live;
@@ -240,10 +242,11 @@ impl LogFile {
         Ok(())
     }
 
-    /// Gives a segment twice the room that an image of `end` bytes takes, if it has less.
+    /// Gives a segment three times the room that an image of `end` bytes takes, if it has less. It is then not crowded
+    /// again before half an image of new records was written.
     fn grow(&mut self, segment: usize, end: u64) -> Result<(), Fatal> {
         let segment = &mut self.segments[segment];
-        let wanted = (2 * end + KEPT_FOR_VOTES).next_multiple_of(self.unit);
+        let wanted = (3 * end + KEPT_FOR_VOTES).next_multiple_of(self.unit);
         if segment.capacity < wanted {
             (self.allocate)(&segment.file, segment.capacity..wanted).map_err(|error| {
                 tracing::warn!(file = %segment.path.display(), %error, "the Raft log cannot grow; free some space");

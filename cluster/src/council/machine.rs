@@ -88,7 +88,12 @@ impl Machine {
             }
             self.published.publish(next);
         }
-        result
+        match change {
+            Change::Upload(part) if part.is_last && result.is_ok() => {
+                self.apply_change(&Proposal { change: before.upload.assemble(part)?, ..proposal.clone() })
+            }
+            _ => result,
+        }
     }
 }
 

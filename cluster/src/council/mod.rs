@@ -37,6 +37,7 @@ mod log;
 mod machine;
 mod moves;
 mod network;
+mod parts;
 mod propose;
 mod raising;
 mod reconcile;

@@ -50,6 +50,10 @@ pub const MESSAGE_LIMIT: usize = codec::RECORD_LIMIT;
 /// when the leader sends them again.
 const APPEND_LIMIT: Duration = Duration::from_millis(150);
 
+/// A request gets one more millisecond for each so many bytes. Otherwise a member behind a slow link would never receive
+/// a batch of large entries.
+const BYTES_PER_MS: usize = 2 << 10;
+
 /// Carries requests to other nodes: the server's bus.
 ///
 /// An implementation must pool connections (openraft asks for a new client at each election) and keep large messages
@@ -200,6 +204,7 @@ pub(super) async fn ask(
     if request.len() > MESSAGE_LIMIT {
         return Err(NoAnswer::Lost(io::ErrorKind::InvalidInput.into()));
     }
+    let limit = limit + Duration::from_millis((request.len() / BYTES_PER_MS) as u64);
     let call = transport.call(to, address, request, limit);
     let answer =
         Runtime::timeout(limit, call).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;

@@ -25,7 +25,8 @@ use crate::{
 /// How long a proposal is tried for if the disk is fast.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(2);
 
-/// No change is larger than this, in bytes; split [`Change::Shards`] before. (A step takes some 30 bytes.)
+/// No entry of the log is larger than this, in bytes. Larger changes of directives are [uploaded](crate::upload) in parts;
+/// split [`Change::Shards`] before. (A step takes some 30 bytes.)
 pub const PROPOSAL_SIZE_LIMIT: usize = 64 << 10;
 
 /// How many proposals may be under way on a node at a time, its own and those that others send to it as the leader.
@@ -71,12 +72,24 @@ enum NotHere {
     Failed(ProposeError),
 }
 
-type Deadline = <Runtime as AsyncRuntime>::Instant;
+pub(super) type Deadline = <Runtime as AsyncRuntime>::Instant;
 
 impl Council {
     /// Has the council decide on a change, whoever leads it. On the leader, the outcome is in
     /// [`Council::topology`] when this returns; elsewhere it arrives a little later.
     pub async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
+        match change {
+            Change::SetDirectives(_) | Change::EditDirectives(_)
+                if codec::encode_in(codec::FORMAT, &change).len() > PROPOSAL_SIZE_LIMIT =>
+            {
+                self.propose_in_parts(&change).await
+            }
+            _ => self.propose_entry(change).await,
+        }
+    }
+
+    /// Proposes a change as one entry of the log.
+    pub(super) async fn propose_entry(&self, change: Change) -> Result<Outcome, ProposeError> {
         let Ok(_permit) = self.under_way.try_acquire() else {
             return Err(ProposeError::Busy);
         };

@@ -1,7 +1,6 @@
 //! Whether a user may run a command: finds what the command needs, and says what is denied.
 
 use std::{
-    collections::BTreeMap,
     sync::{OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -17,7 +16,7 @@ use super::{
     transactions::request::Call,
 };
 use crate::{
-    acl::{Catalog, Context, Denial, Denied, Entry, Needs, PREFIX, Reason, User, Uses},
+    acl::{Catalog, Context, Denial, Denied, Entry, Needs, Reason, Stored, User, Uses},
     clients::{Endpoint, Shared},
     env::Now,
     node::Node,
@@ -168,18 +167,11 @@ pub fn check_sort(user: &User, command: &'static Command, args: Args<'_>) -> Res
 /// Has the node go by the users that the cluster keeps among its directives, and by its own password. Returns whether that
 /// has changed anything. Clients whose user was deleted, or may not listen any more to what they have subscribed to, are
 /// closed.
-pub fn adopt(node: &Node, directives: &BTreeMap<String, String>) -> bool {
-    let of_users = directives.range(PREFIX.to_owned()..).take_while(|(name, _)| name.starts_with(PREFIX));
+pub fn adopt(node: &Node, directives: &Stored) -> bool {
     let password = node.config.load().requirepass.clone();
-    let has_changed = node.users.renew(|sources| {
-        let known = &mut sources.of_cluster;
-        let is_same = of_users.clone().count() == known.len()
-            && of_users.clone().all(|(name, value)| known.get(name) == Some(value));
-        if !is_same {
-            *known = of_users.map(|(name, value)| (name.clone(), value.clone())).collect();
-        }
-        !is_same | sources.set_password(password)
-    });
+    let has_changed = node
+        .users
+        .renew(|sources| (sources.of_cluster, sources.requirepass) = (directives.clone(), password));
     if has_changed {
         node.clients.list().iter().for_each(|client| close_if_denied(node, client));
     }

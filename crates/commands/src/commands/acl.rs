@@ -98,9 +98,9 @@ fn who_am_i(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn users(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
-    let users = cx.node.users.all();
-    cx.out.array(users.len());
-    users.iter().for_each(|user| cx.out.bulk(&user.name));
+    let names = cx.node.users.names();
+    cx.out.array(names.len());
+    names.iter().for_each(|name| cx.out.bulk(name));
     Ok(())
 }
 

@@ -91,7 +91,7 @@ pub fn change(node: &Node, pairs: &[(&str, &str)]) -> Result<(), CommandError> {
     node.config.change(pairs).map_err(|error| CommandError::made(format!("ERR {error}")))?;
     if has_password {
         let password = node.config.load().requirepass.clone();
-        node.users.renew(|sources| sources.set_password(password));
+        node.users.renew(|sources| sources.requirepass = password);
     }
     node.shorten_logs();
     node.review_memory();

@@ -70,7 +70,7 @@ impl Control {
     /// Sets directives on all nodes.
     pub(super) async fn set_directives(&self, directives: Directives) -> Result<String, String> {
         if directives.0.contains_key("requirepass") && !self.node.users.default_user().follows_setting {
-            return self.edit_users(&Edit::FollowSetting, directives).await.map(|_| "OK".into());
+            return self.edit_users(Edit::FollowSetting, directives).await.map(|_| "OK".into());
         }
         let version = self.decide(Change::SetDirectives(directives)).await?;
         self.applied_everywhere(version).await?;

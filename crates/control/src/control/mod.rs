@@ -450,7 +450,7 @@ impl Control {
                     What::Replicas(replicas) => this.set_replicas(replicas).await,
                     What::Durability(edit) => this.set_durability(edit).await,
                     What::Limit(default_limit) => this.publish_limit(default_limit).await,
-                    What::Users(edit) => this.edit_users(&edit, Directives::default()).await,
+                    What::Users(edit) => this.edit_users(edit, Directives::default()).await,
                     What::SlotRule(text, search) => this.set_slot_rule(text, search).await,
                     What::Save { is_whole, waits } => this.save(is_whole, waits).await,
                 });

@@ -1,7 +1,7 @@
 //! Users of the cluster. The council keeps them as [directives](ringfort_cluster::Topology::directives), and every living
 //! node goes by a change before the client is answered.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use ringfort_cluster::{Change, DirectiveEdit, Directives, ProposeError, Refused};
 use tokio::time::Instant;
@@ -11,8 +11,9 @@ use super::{
     configure::{NO_MAJORITY, gets_lease},
 };
 use crate::{
-    acl::{Defaults, Edit, Edited, PREFIX, Sources},
+    acl::{Defaults, Edit, Edited, Sources, Stored, has_users},
     env::random,
+    runtime::tasks,
 };
 
 /// How long a change is tried while others change users, too.
@@ -24,14 +25,18 @@ const AGAIN: Duration = Duration::from_millis(5);
 /// Pause before the users of this node's files are offered again.
 const OFFER_PAUSE: Duration = Duration::from_millis(200);
 
+/// The pause doubles up to this. A large offer keeps failing for as long as nodes of an older release are members.
+const OFFER_PAUSE_LIMIT: Duration = Duration::from_secs(2);
+
 impl Control {
     /// Changes users on all nodes, and gives directives these values in the same step. Returns the reply to the client.
-    pub(super) async fn edit_users(&self, edit: &Edit, directives: Directives) -> Result<String, String> {
+    pub(super) async fn edit_users(&self, edit: Edit, directives: Directives) -> Result<String, String> {
+        let edit = Arc::new(edit);
         let until = Instant::now() + TRY_LIMIT;
         loop {
             let topology = self.council.topology().load_full();
             let known = &topology.directives.0;
-            let Edited { changes, deleted } = self.work_out(edit, known)?;
+            let Edited { changes, deleted } = self.work_out(Arc::clone(&edit), known).await?;
             let of_users =
                 changes.into_iter().map(|(name, before, after)| DirectiveEdit { name, before, after });
             let others = directives.0.iter().map(|(name, value)| {
@@ -39,7 +44,7 @@ impl Control {
                 DirectiveEdit { name, before, after }
             });
             let edits: Vec<_> = of_users.chain(others).collect();
-            let reply = if matches!(edit, Edit::Delete(_)) { format!(":{deleted}") } else { "+OK".into() };
+            let reply = if matches!(*edit, Edit::Delete(_)) { format!(":{deleted}") } else { "+OK".into() };
             if edits.is_empty() {
                 self.applied_everywhere(topology.version).await?;
                 return Ok(reply);
@@ -67,21 +72,18 @@ impl Control {
         }
     }
 
-    fn work_out(
-        &self,
-        edit: &Edit,
-        directives: &std::collections::BTreeMap<String, String>,
-    ) -> Result<Edited, String> {
+    /// Computes the changes on another thread: compiling thousands of users would delay Raft.
+    async fn work_out(&self, edit: Arc<Edit>, directives: &Stored) -> Result<Edited, String> {
         let settings = self.node.config.load();
         let users = &self.node.users;
-        let of_users = directives.iter().filter(|(name, _)| name.starts_with(PREFIX));
         let sources = Sources {
-            of_cluster: of_users.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            of_cluster: directives.clone(),
             requirepass: directives.get("requirepass").unwrap_or(&settings.requirepass).clone(),
             ..users.sources()
         };
         let defaults = Defaults { catalog: users.catalog(), all_channels: settings.acl_pubsub_default };
-        edit.of(&sources, &defaults, || u64::from_le_bytes(random::bytes()))
+        let work = move || edit.of(&sources, &defaults, || u64::from_le_bytes(random::bytes()));
+        tasks::blocking(work).await.map_err(|error| error.to_string())?
     }
 
     /// Gives the users of this node's files to the cluster, if that has none yet.
@@ -89,26 +91,31 @@ impl Control {
         if self.node.users.sources().given.is_empty() {
             return;
         }
+        let mut pause = OFFER_PAUSE;
         loop {
-            let topology = self.council.topology().load_full();
-            if topology.directives.0.keys().any(|name| name.starts_with(PREFIX)) {
+            if has_users(&self.council.topology().load().directives.0) {
                 tracing::info!(
                     "the cluster has its own users; those in this node's configuration and ACL file are ignored"
                 );
                 return;
             }
-            match self.edit_users(&Edit::Keep, Directives::default()).await {
+            match self.edit_users(Edit::Keep, Directives::default()).await {
                 Ok(_) => {
                     return tracing::info!(
                         "the cluster has adopted the users in this node's configuration or ACL file"
                     );
                 }
+                Err(why) if pause < OFFER_PAUSE_LIMIT && 2 * pause >= OFFER_PAUSE_LIMIT => tracing::warn!(
+                    why,
+                    "the users in this node's configuration or ACL file apply to this node only, until they can be committed"
+                ),
                 Err(why) => tracing::debug!(
                     why,
                     "the users in this node's configuration or ACL file are not committed yet"
                 ),
             }
-            tokio::time::sleep(OFFER_PAUSE).await;
+            tokio::time::sleep(pause).await;
+            pause = OFFER_PAUSE_LIMIT.min(2 * pause);
         }
     }
 }

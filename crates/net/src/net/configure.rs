@@ -30,7 +30,9 @@ impl EventLoop {
         }
         let (node, of_node) = (Arc::clone(&self.node), plan.of_node);
         if !plan.of_cluster.is_empty() {
-            self.ask(What::Directives(Directives(plan.of_cluster))).await.map_err(refused)?;
+            self.ask(What::Directives(Directives(plan.of_cluster.into_iter().collect())))
+                .await
+                .map_err(refused)?;
         }
         // Certificates may have to be read.
         let changed = tasks::blocking(move || {

@@ -21,10 +21,10 @@ use super::{
     socket::{Reads, Socket, Writes},
 };
 use crate::{
+    acl::Users,
     clients::{Client, Closed, Endpoint, PortKind, Shared, buffers::Usage, mailbox::Home},
     commands::{CommandError, connection::let_in_by_certificate},
     config::Settings,
-    node::Node,
     router::{Batch, ConnKey, Router},
     session::{Session, Spare},
     store::allocated,
@@ -88,7 +88,7 @@ impl Connection {
     ) -> io::Result<(Rc<Self>, Reads)> {
         let settings = of.node.config.load();
         let (peer, local) = socket.ends()?;
-        if is_protected(&of.node, &settings, &peer) {
+        if is_protected(&of.node.users, &settings, &peer) {
             return Err(refuse(of, socket, PROTECTED));
         }
         socket.set_options(settings.tcp_keepalive)?;
@@ -498,8 +498,8 @@ impl Connection {
 }
 
 /// Whether protected mode keeps a client out.
-pub fn is_protected(node: &Node, settings: &Settings, peer: &Endpoint) -> bool {
-    settings.protected_mode && !peer.is_local() && node.users.default_user().needs_no_password
+pub fn is_protected(users: &Users, settings: &Settings, peer: &Endpoint) -> bool {
+    settings.protected_mode && !peer.is_local() && users.default_user().needs_no_password
 }
 
 /// Tells a client why it is refused, as far as its socket takes it at once.

@@ -59,13 +59,12 @@ impl EventLoop {
     /// Writes all users into a file.
     pub(super) async fn save_users(&self, path: String) -> Result<(), CommandError> {
         let node = Arc::clone(&self.node);
-        let lines = node
-            .users
-            .all()
-            .into_iter()
-            .map(|user| String::from_utf8_lossy(&user.line()).into_owned() + "\n");
-        let text: String = lines.collect();
-        beside(move || files::replace(Path::new(&path), &text)).await.map_err(|error| {
+        let save = move || {
+            let users = node.users.all();
+            let lines = users.iter().map(|user| String::from_utf8_lossy(&user.line()).into_owned() + "\n");
+            files::replace(Path::new(&path), &lines.collect::<String>())
+        };
+        beside(save).await.map_err(|error| {
             tracing::error!(%error, "the ACL file could not be written");
             CommandError::other("ERR There was an error trying to save the ACLs. Please check the server logs for more information")
         })

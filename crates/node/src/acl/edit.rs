@@ -1,15 +1,12 @@
 //! How commands change users.
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
 use super::{
-    file, is_word, stored,
+    PREFIX, file, is_word, stored,
     user::{Defaults, User, UserId, join_selectors},
-    users::{DEFAULT, Sources},
+    users::{DEFAULT, Sources, add_default},
 };
-
-/// Bytes that all users together may take in the council's log.
-const USERS_LIMIT: usize = 4 << 20;
 
 /// A change of users.
 #[derive(Clone, PartialEq, Eq)]
@@ -80,9 +77,19 @@ impl Edit {
                 if !is_word(name) {
                     return Err("Usernames can't contain spaces or null characters".into());
                 }
+                stored::check_user(name.len() + rules.iter().map(Vec::len).sum::<usize>())?;
                 let mut user = known(name).unwrap_or_else(|| new(name));
                 set(&mut user, rules, defaults)?;
-                users.extend([stored::store(&user)]);
+                let (directive, value) = stored::store(&user);
+                // `off` is longer than `on`, and a user must be revocable at the limits, too.
+                let is_revoked =
+                    !user.is_on && before.get(&directive).is_some_and(|old| value.len() <= old.len() + 1);
+                let size = directive.len() + value.len();
+                users.insert(directive, value);
+                if !is_revoked {
+                    stored::check_user(size)?;
+                    stored::check_all(stored::size(&users))?;
+                }
             }
             Self::Delete(names) => {
                 if names.iter().any(|name| name == DEFAULT) {
@@ -93,13 +100,11 @@ impl Edit {
             }
             Self::Replace { path, text } => {
                 let with_id = |name: &[u8]| {
-                    let id = known(name).map(|user| user.id);
+                    let id = before.get(&stored::directive(name)).and_then(|value| stored::id(value));
                     id.map_or_else(|| new(name), |id| User::new(name, id, defaults))
                 };
-                let read = file::read(path, text, defaults, with_id)?;
-                let none = Sources::default();
-                let default = none.in_force(defaults.catalog);
-                users = default.into_iter().chain(read.iter().map(stored::store)).collect();
+                users = file::read(path, text, defaults, with_id)?;
+                add_default(&mut users, defaults.catalog);
             }
             Self::Keep => {}
             Self::FollowSetting => {
@@ -109,10 +114,9 @@ impl Edit {
                 }
             }
         }
-        if users.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > USERS_LIMIT {
-            return Err(format!("All users together cannot take more than {USERS_LIMIT} bytes"));
-        }
-        Ok(Edited { changes: changes(&sources.of_cluster, users), deleted })
+        let changes = users.changes_since(&sources.of_cluster).filter(|(name, ..)| name.starts_with(PREFIX));
+        let changes = changes.map(|(name, old, new)| (name.clone(), old.cloned(), new.cloned()));
+        Ok(Edited { changes: changes.collect(), deleted })
     }
 }
 
@@ -127,16 +131,4 @@ fn set(user: &mut User, rules: &[Vec<u8>], defaults: &Defaults<'_>) -> Result<()
         })?;
     }
     Ok(())
-}
-
-/// The directives that differ.
-fn changes(
-    before: &BTreeMap<String, String>,
-    after: BTreeMap<String, String>,
-) -> Vec<(String, Option<String>, Option<String>)> {
-    let gone = before.iter().filter(|(name, _)| !after.contains_key(*name));
-    let gone = gone.map(|(name, value)| (name.clone(), Some(value.clone()), None)).collect::<Vec<_>>();
-    let new = after.into_iter().filter(|(name, value)| before.get(name) != Some(value));
-    let new = new.map(|(name, value)| (name.clone(), before.get(&name).cloned(), Some(value)));
-    gone.into_iter().chain(new).collect()
 }

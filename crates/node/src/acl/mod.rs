@@ -17,6 +17,7 @@ mod denials;
 mod edit;
 mod failures;
 mod file;
+mod login;
 mod patterns;
 mod selector;
 mod stored;
@@ -30,9 +31,10 @@ pub use self::{
     denials::{Context, Denial, Denials, Reason},
     edit::{Edit, Edited},
     failures::{FAILURE_DELAY, FREE_FAILURES, Failures},
+    login::Login,
     patterns::Uses,
     selector::{Denied, Needs, Selector},
-    stored::{PREFIX, Stored, set_passwords},
+    stored::{PREFIX, Stored, has_users, set_passwords},
     user::{Defaults, SYNC_RULE, User, UserId},
     users::{DEFAULT, Sources, Users},
 };

@@ -1,5 +1,7 @@
 //! A selector: commands, keys, channels and databases that are allowed together.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ringfort_protocol::Args;
 use smallvec::SmallVec;
 
@@ -44,8 +46,12 @@ pub struct Selector {
     /// Any key may be read and changed.
     all_keys: bool,
     keys: Vec<KeyPattern>,
+    /// The index in `keys` of each pattern, to find duplicates among thousands.
+    key_indices: BTreeMap<Box<[u8]>, usize>,
     all_channels: bool,
     channels: Vec<Pattern>,
+    /// The patterns in `channels`, likewise.
+    channel_texts: BTreeSet<Box<[u8]>>,
     /// `None`: all.
     databases: Option<Vec<u32>>,
 }
@@ -57,8 +63,10 @@ impl Selector {
             commands: Commands::none(catalog),
             all_keys: false,
             keys: Vec::new(),
+            key_indices: BTreeMap::new(),
             all_channels,
             channels: Vec::new(),
+            channel_texts: BTreeSet::new(),
             databases: None,
         }
     }
@@ -72,13 +80,13 @@ impl Selector {
     pub(super) fn apply(&mut self, rule: &[u8], catalog: &Catalog) -> Result<(), BadRule> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         if is("allkeys") || rule == b"~*" {
-            (self.all_keys, self.keys) = (true, Vec::new());
+            self.reset_keys(true);
         } else if is("resetkeys") {
-            (self.all_keys, self.keys) = (false, Vec::new());
+            self.reset_keys(false);
         } else if is("allchannels") || rule == b"&*" {
-            (self.all_channels, self.channels) = (true, Vec::new());
+            self.reset_channels(true);
         } else if is("resetchannels") {
-            (self.all_channels, self.channels) = (false, Vec::new());
+            self.reset_channels(false);
         } else if is("alldbs") {
             self.databases = None;
         } else if is("resetdbs") {
@@ -105,17 +113,27 @@ impl Selector {
         Ok(())
     }
 
+    fn reset_keys(&mut self, allows_all: bool) {
+        (self.all_keys, self.keys, self.key_indices) = (allows_all, Vec::new(), BTreeMap::new());
+    }
+
+    fn reset_channels(&mut self, allows_all: bool) {
+        (self.all_channels, self.channels, self.channel_texts) = (allows_all, Vec::new(), BTreeSet::new());
+    }
+
     fn add_keys(&mut self, uses: Uses, text: &[u8]) -> Result<(), BadRule> {
         if self.all_keys {
             return Err(BadRule::KeysAfterAll);
         }
         check_pattern(text)?;
-        match self.keys.iter_mut().find(|known| known.pattern.text() == text) {
-            Some(known) => known.uses = known.uses.and(uses),
-            None => self.keys.push(KeyPattern { uses, pattern: Pattern::new(text) }),
+        let index = *self.key_indices.entry(text.into()).or_insert(self.keys.len());
+        if index == self.keys.len() {
+            self.keys.push(KeyPattern { uses, pattern: Pattern::new(text) });
         }
-        if self.keys.iter().any(|known| known.pattern.is_all() && known.uses == Uses::BOTH) {
-            (self.all_keys, self.keys) = (true, Vec::new());
+        let known = &mut self.keys[index];
+        known.uses = known.uses.and(uses);
+        if known.pattern.is_all() && known.uses == Uses::BOTH {
+            self.reset_keys(true);
         }
         Ok(())
     }
@@ -125,7 +143,7 @@ impl Selector {
             return Err(BadRule::ChannelsAfterAll);
         }
         check_pattern(text)?;
-        if self.channels.iter().all(|known| known.text() != text) {
+        if self.channel_texts.insert(text.into()) {
             self.channels.push(Pattern::new(text));
         }
         Ok(())

@@ -4,7 +4,7 @@
 //! `requirepass`. Names and rules are bytes, and directives are text, so each byte is written as the character of that
 //! number.
 
-use std::collections::BTreeMap;
+use ringfort_cluster::SharedMap;
 
 use super::{
     user::{Defaults, User, UserId, join_selectors},
@@ -17,8 +17,14 @@ pub const PREFIX: &str = "user ";
 /// Stands for the passwords of `default` while these are the setting.
 const BY_SETTING: &[u8] = b"requirepass";
 
-/// A user as the council keeps it: the name of the directive, and its value.
-pub type Stored = (String, String);
+/// Directives by name. Those that are not users are ignored here.
+pub type Stored = SharedMap<String, String>;
+
+/// The bytes that all users together may take as directives.
+const USERS_LIMIT: usize = 4 << 20;
+
+/// The bytes of one user, as rules that are given and as a directive.
+const USER_LIMIT: usize = 512 << 10;
 
 fn to_text(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| char::from(*byte)).collect()
@@ -38,15 +44,44 @@ pub(super) fn name(directive: &str) -> Option<Vec<u8>> {
     directive.strip_prefix(PREFIX).map(to_bytes)
 }
 
+/// The id in the value of a user's directive.
+pub(super) fn id(value: &str) -> Option<UserId> {
+    u64::from_str_radix(value.split(' ').next()?, 16).ok().map(UserId)
+}
+
+/// Whether there is a user among these directives. If so, `default` is one of them.
+pub fn has_users(directives: &Stored) -> bool {
+    directives.keys().any(|name| name.starts_with(PREFIX))
+}
+
+/// The bytes of the users among these directives.
+pub(super) fn size(directives: &Stored) -> usize {
+    let users = directives.iter().filter(|(name, _)| name.starts_with(PREFIX));
+    users.map(|(name, value)| name.len() + value.len()).sum()
+}
+
+/// Checks the size of one user.
+pub(super) fn check_user(bytes: usize) -> Result<(), String> {
+    if bytes > USER_LIMIT { Err(format!("A user cannot take more than {USER_LIMIT} bytes")) } else { Ok(()) }
+}
+
+/// Checks the size of all users.
+pub(super) fn check_all(bytes: usize) -> Result<(), String> {
+    if bytes > USERS_LIMIT {
+        return Err(format!("All users together cannot take more than {USERS_LIMIT} bytes"));
+    }
+    Ok(())
+}
+
 /// Whether the cluster has passwords of `default` among its directives: by the setting, or by `ACL SETUSER`.
-pub fn set_passwords(directives: &BTreeMap<String, String>) -> bool {
+pub fn set_passwords(directives: &Stored) -> bool {
     let default = directives.get(&directive(DEFAULT));
     let follows = |value: &String| value.split(' ').any(|word| word.as_bytes() == BY_SETTING);
     directives.contains_key("requirepass") || default.is_some_and(|value| !follows(value))
 }
 
 /// A user as a directive.
-pub(super) fn store(user: &User) -> Stored {
+pub(super) fn store(user: &User) -> (String, String) {
     let mut value = format!("{:016x} ", user.id.0).into_bytes();
     if user.follows_setting {
         value.extend_from_slice(if user.is_on { b"on " } else { b"off " });
@@ -61,12 +96,11 @@ pub(super) fn store(user: &User) -> Stored {
 
 /// Reads a user's directive. One that cannot be followed is `None`.
 pub(super) fn read(name: &[u8], value: &str, defaults: &Defaults<'_>) -> Option<User> {
-    let value = to_bytes(value);
-    let mut words = value.split(|byte| *byte == b' ');
-    let id = u64::from_str_radix(std::str::from_utf8(words.next()?).ok()?, 16).ok()?;
+    let (id, value) = (id(value)?, to_bytes(value));
+    let words = value.split(|byte| *byte == b' ').skip(1);
     // All that differs from what a new user has stands in the text.
     let defaults = Defaults { all_channels: false, ..*defaults };
-    let mut user = User::new(name, UserId(id), &defaults);
+    let mut user = User::new(name, id, &defaults);
     for rule in join_selectors(words).ok()? {
         if rule == BY_SETTING && name == DEFAULT {
             user.follows_setting = true;

@@ -265,7 +265,7 @@ fn edit(sources: &mut Sources, edit: &Edit) -> Result<usize, String> {
     for (name, before, after) in edited.changes {
         assert_eq!(sources.of_cluster.get(&name), before.as_ref());
         match after {
-            Some(value) => _ = sources.of_cluster.insert(name, value),
+            Some(value) => sources.of_cluster.insert(name, value),
             None => _ = sources.of_cluster.remove(&name),
         }
     }
@@ -312,7 +312,7 @@ fn the_password_of_default_is_the_setting_until_he_gets_another() {
 
 #[test]
 fn given_users_count_until_the_cluster_keeps_any() {
-    let given = vec![("user a".to_owned(), "0000000000000007 on nopass -@all".to_owned())];
+    let given = [("user a".to_owned(), "0000000000000007 on nopass -@all".to_owned())].into();
     let mut sources = Sources { given, ..Sources::default() };
     let both = ["user a on nopass resetchannels -@all", "user default on nopass ~* &* +@all"];
     assert_eq!(list(&sources), both);
@@ -331,11 +331,7 @@ fn whoever_is_made_again_is_another_user() {
     let users = Users::new(catalog(), sources.clone());
     let first = users.named(b"a").unwrap().id;
     edit(&mut sources, &set("a", "off")).unwrap();
-    let adopt = |sources: &Sources| {
-        users.renew(|known| {
-            std::mem::replace(&mut known.of_cluster, sources.of_cluster.clone()) != known.of_cluster
-        })
-    };
+    let adopt = |sources: &Sources| users.renew(|known| known.clone_from(sources));
     assert!(adopt(&sources) && !adopt(&sources));
     assert_eq!(users.named(b"a").unwrap().id, first, "a change keeps the id");
     edit(&mut sources, &Edit::Delete(vec![b"a".to_vec()])).unwrap();
@@ -378,8 +374,44 @@ fn wrong_edits_are_refused_in_redis_words() {
     assert_eq!(refused("a", "(~x"), "Unmatched parenthesis in acl selector starting at '(~x'.");
     assert_eq!(refused("a", "on x"), "Error in ACL SETUSER modifier 'x': Syntax error");
     let long = format!("~{}", "x".repeat(5 << 20));
-    assert_eq!(refused("a", &long), "All users together cannot take more than 4194304 bytes");
+    assert_eq!(refused("a", &long), "A user cannot take more than 524288 bytes");
     assert_eq!(list(&sources).len(), 1);
+}
+
+#[test]
+fn a_user_can_be_revoked_at_the_size_limit() {
+    let mut sources = Sources::default();
+    for name in 0..10 {
+        edit(&mut sources, &set(&name.to_string(), &format!("on ~{}", "x".repeat(400_000)))).unwrap();
+    }
+    let last = |bytes| set("last", &format!("reset on ~{}", "x".repeat(bytes)));
+    edit(&mut sources, &last(1)).unwrap();
+    let free = (4 << 20) - stored::size(&sources.of_cluster);
+    let refused = edit(&mut sources, &last(free + 2));
+    assert_eq!(refused, Err("All users together cannot take more than 4194304 bytes".into()));
+    edit(&mut sources, &last(free + 1)).unwrap();
+    edit(&mut sources, &set("0", "off")).unwrap();
+}
+
+#[test]
+fn a_login_ends_for_good() {
+    for (steps, is_valid) in [
+        (["off", "on"], false),
+        (["<a", ">a"], false),
+        (["nopass", ">b"], false),
+        ([">b", "<b"], true),
+        (["-get", "+get"], true),
+    ] {
+        let mut sources = Sources::default();
+        edit(&mut sources, &set("u", "on >a +get")).unwrap();
+        let users = Users::new(catalog(), sources.clone());
+        let login = users.log_in(users.named(b"u").unwrap());
+        for rules in steps {
+            edit(&mut sources, &set("u", rules)).unwrap();
+            users.renew(|known| known.clone_from(&sources));
+        }
+        assert_eq!(users.logged_in(&login).is_some(), is_valid, "{steps:?}");
+    }
 }
 
 #[test]

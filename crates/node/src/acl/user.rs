@@ -161,6 +161,12 @@ impl User {
         self.is_on && (self.needs_no_password || is_right)
     }
 
+    /// Whether every password that an earlier state of the user accepted is still accepted.
+    pub(super) fn accepts_passwords_of(&self, earlier: &Self) -> bool {
+        let is_kept = |password| self.passwords.contains(password);
+        self.needs_no_password || (!earlier.needs_no_password && earlier.passwords.iter().all(is_kept))
+    }
+
     /// Whether clients need not authenticate as this user.
     pub fn is_open(&self) -> bool {
         self.is_on && self.needs_no_password
@@ -197,7 +203,10 @@ impl User {
 
     /// The digests of its passwords, in hexadecimal digits.
     pub fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
-        self.passwords.iter().map(|digest| digest.iter().map(|byte| format!("{byte:02x}")).collect())
+        let digits = |byte: &u8| {
+            [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+        };
+        self.passwords.iter().map(move |digest| digest.iter().flat_map(digits).collect())
     }
 
     /// Its selectors. The first one has the rules that stand in none.

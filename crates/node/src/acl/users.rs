@@ -1,17 +1,18 @@
 //! All users of the cluster, as a node knows them.
+//!
+//! A change touches only the users that differ, and a user's rules are compiled when it is first used. So the control thread
+//! can adopt thousands of users without delaying Raft.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc, Mutex, OnceLock, Weak,
+    atomic::{AtomicU64, Ordering},
 };
 
 use arc_swap::ArcSwap;
+use ringfort_cluster::SharedMap;
 
 use super::{
-    Catalog, Failures, Stored, stored,
+    Catalog, Failures, Login, Stored, stored,
     user::{Defaults, User, UserId},
 };
 use crate::runtime::lock::lock;
@@ -22,41 +23,26 @@ pub const DEFAULT: &[u8] = b"default";
 /// What users are made of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sources {
-    /// The users that the council keeps. Once there is any, `default` is among them.
-    pub of_cluster: BTreeMap<String, String>,
+    /// The directives of the cluster. Once there is any user among them, `default` is one.
+    pub of_cluster: Stored,
     /// The users that the node was started with. They count until the council keeps any.
-    pub given: Vec<Stored>,
+    pub given: Stored,
     /// The setting of this name: the password of `default`, unless that has got others.
     pub requirepass: String,
 }
 
 impl Sources {
-    /// Takes over the setting `requirepass`. Returns whether that is another one.
-    pub fn set_password(&mut self, password: String) -> bool {
-        std::mem::replace(&mut self.requirepass, password) != self.requirepass
-    }
-
     /// The users that count, as they are stored, with `default`.
-    pub(super) fn in_force(&self, catalog: &Catalog) -> BTreeMap<String, String> {
-        let mut users = match self.of_cluster.is_empty() {
-            true => self.given.iter().cloned().collect(),
-            false => self.of_cluster.clone(),
-        };
-        users.entry(stored::directive(DEFAULT)).or_insert_with(|| stored::store(&default(catalog)).1);
+    pub(super) fn in_force(&self, catalog: &Catalog) -> Stored {
+        let mut users =
+            if stored::has_users(&self.of_cluster) { &self.of_cluster } else { &self.given }.clone();
+        add_default(&mut users, catalog);
         users
     }
 
-    /// Reads a user. One whose rules cannot be followed may do nothing.
+    /// Reads a user, and gives it the password of the setting if it follows that.
     pub(super) fn read(&self, name: &[u8], value: &str, catalog: &Catalog) -> User {
-        let defaults = Defaults { catalog, all_channels: false };
-        let mut user = stored::read(name, value, &defaults).unwrap_or_else(|| {
-            let user = String::from_utf8_lossy(name);
-            tracing::error!(
-                %user,
-                "a user has ACL rules that this node does not support; the user is denied everything"
-            );
-            User::new(name, UserId::NOBODY, &defaults)
-        });
+        let mut user = compile(name, value, catalog);
         if user.follows_setting {
             user.set_password(&self.requirepass);
         }
@@ -64,11 +50,26 @@ impl Sources {
     }
 }
 
-/// The user `default` as long as nobody has changed it.
-fn default(catalog: &Catalog) -> User {
-    let mut user = User::unlimited(DEFAULT, UserId::DEFAULT, catalog);
-    user.follows_setting = true;
-    user
+/// Reads a user. One whose rules cannot be followed may do nothing.
+fn compile(name: &[u8], value: &str, catalog: &Catalog) -> User {
+    let defaults = Defaults { catalog, all_channels: false };
+    stored::read(name, value, &defaults).unwrap_or_else(|| {
+        let user = String::from_utf8_lossy(name);
+        tracing::error!(
+            %user,
+            "a user has ACL rules that this node does not support; the user is denied everything"
+        );
+        User::new(name, UserId::NOBODY, &defaults)
+    })
+}
+
+/// Adds the user `default` in its initial state, unless it is defined.
+pub(super) fn add_default(users: &mut Stored, catalog: &Catalog) {
+    if !users.contains_key(&stored::directive(DEFAULT)) {
+        let mut user = User::unlimited(DEFAULT, UserId::DEFAULT, catalog);
+        user.follows_setting = true;
+        users.extend([stored::store(&user)]);
+    }
 }
 
 /// All users. Each change replaces them as a whole.
@@ -79,27 +80,48 @@ pub struct Users {
     version: AtomicU64,
     table: ArcSwap<Table>,
     sources: Mutex<Sources>,
+    /// The logins that are valid. Locked after `sources`.
+    logins: Mutex<Vec<Weak<Login>>>,
     /// As whom other nodes log in here.
     node: Arc<User>,
     /// Logins that have failed.
     pub failures: Failures,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Table {
-    by_name: BTreeMap<Box<[u8]>, Arc<User>>,
-    by_id: HashMap<UserId, Arc<User>>,
+    /// The directives and the setting that the table was made of.
+    stored: Stored,
+    requirepass: String,
+    by_name: SharedMap<Box<[u8]>, Arc<Slot>>,
+    by_id: SharedMap<UserId, Arc<Slot>>,
+}
+
+/// A user whose rules may not be compiled yet.
+#[derive(Debug)]
+struct Slot {
+    name: Box<[u8]>,
+    value: String,
+    user: OnceLock<Arc<User>>,
+}
+
+impl Slot {
+    fn user(&self, catalog: &Catalog) -> Arc<User> {
+        Arc::clone(self.user.get_or_init(|| compile(&self.name, &self.value, catalog).into()))
+    }
 }
 
 impl Users {
     /// Of a server with these commands.
     pub fn new(catalog: &'static Catalog, sources: Sources) -> Self {
         let node = User::unlimited(b"(node)", UserId::NODE, catalog);
-        let table = ArcSwap::from_pointee(Table::new(&sources, catalog));
+        let mut table = Table::default();
+        table.update(&sources, catalog);
         Self {
             catalog,
             version: 0.into(),
-            table,
+            table: ArcSwap::from_pointee(table),
+            logins: Mutex::default(),
             sources: sources.into(),
             node: node.into(),
             failures: Failures::default(),
@@ -117,15 +139,39 @@ impl Users {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Changes what users are made of. `change` returns whether it has changed anything, and so does this.
-    pub fn renew(&self, change: impl FnOnce(&mut Sources) -> bool) -> bool {
+    /// Changes what users are made of. Returns whether any user has changed.
+    pub fn renew(&self, change: impl FnOnce(&mut Sources)) -> bool {
         let mut sources = lock(&self.sources);
-        if !change(&mut sources) {
-            return false;
+        change(&mut sources);
+        let mut table = Table::clone(&self.table.load());
+        let has_changed = table.update(&sources, self.catalog);
+        self.table.store(table.into());
+        if has_changed {
+            self.version.fetch_add(1, Ordering::AcqRel);
+            lock(&self.logins).retain(|login| login.upgrade().is_some_and(|login| self.review(&login)));
         }
-        self.table.store(Table::new(&sources, self.catalog).into());
-        self.version.fetch_add(1, Ordering::AcqRel);
-        true
+        has_changed
+    }
+
+    /// Starts a login for a user who has given a valid password.
+    pub fn log_in(&self, user: Arc<User>) -> Arc<Login> {
+        let login = Arc::new(Login::new(user));
+        let mut logins = lock(&self.logins);
+        logins.retain(|login| login.strong_count() > 0);
+        // The user may have changed since the password was checked.
+        if self.review(&login) {
+            logins.push(Arc::downgrade(&login));
+        }
+        login
+    }
+
+    /// The user of a login with its current rights, unless the login has ended.
+    pub fn logged_in(&self, login: &Login) -> Option<Arc<User>> {
+        self.get(login.user.id).filter(|_| !login.has_ended())
+    }
+
+    fn review(&self, login: &Login) -> bool {
+        login.review(self.get(login.user.id).as_deref())
     }
 
     /// What users are made of now.
@@ -135,7 +181,7 @@ impl Users {
 
     /// The user of this name.
     pub fn named(&self, name: &[u8]) -> Option<Arc<User>> {
-        self.table.load().by_name.get(name).cloned()
+        self.table.load().by_name.get(name).map(|slot| slot.user(self.catalog))
     }
 
     /// The first of these users who may log in.
@@ -154,24 +200,48 @@ impl Users {
         if id == UserId::NODE {
             return Some(Arc::clone(&self.node));
         }
-        self.table.load().by_id.get(&id).cloned()
+        self.table.load().by_id.get(&id).map(|slot| slot.user(self.catalog)).filter(|user| user.id == id)
     }
 
     /// All users, by name.
     pub fn all(&self) -> Vec<Arc<User>> {
-        self.table.load().by_name.values().cloned().collect()
+        self.table.load().by_name.iter().map(|(_, slot)| slot.user(self.catalog)).collect()
+    }
+
+    /// The names of all users, in order.
+    pub fn names(&self) -> Vec<Box<[u8]>> {
+        self.table.load().by_name.keys().cloned().collect()
     }
 }
 
 impl Table {
-    fn new(sources: &Sources, catalog: &Catalog) -> Self {
-        let mut table = Self::default();
-        for (directive, value) in sources.in_force(catalog) {
-            let Some(name) = stored::name(&directive) else { continue };
-            let user = Arc::new(sources.read(&name, &value, catalog));
-            table.by_id.insert(user.id, Arc::clone(&user));
-            table.by_name.insert(name.into(), user);
+    /// Brings the table up to date. Returns whether any user has changed.
+    fn update(&mut self, sources: &Sources, catalog: &Catalog) -> bool {
+        let users = sources.in_force(catalog);
+        let before = std::mem::replace(&mut self.stored, users.clone());
+        let changes = users.changes_since(&before);
+        let mut changes: Vec<_> =
+            changes.filter_map(|(directive, old, new)| Some((stored::name(directive)?, old, new))).collect();
+        if self.requirepass != sources.requirepass {
+            self.requirepass.clone_from(&sources.requirepass);
+            changes.push((DEFAULT.to_vec(), None, users.get(&stored::directive(DEFAULT))));
         }
-        table
+        for (name, old, new) in &changes {
+            if let Some(id) = old.and_then(|value| stored::id(value)) {
+                self.by_id.remove(&id);
+            }
+            let Some(value) = *new else {
+                self.by_name.remove(name.as_slice());
+                continue;
+            };
+            let user = match name == DEFAULT {
+                true => OnceLock::from(Arc::new(sources.read(name, value, catalog))),
+                false => OnceLock::new(),
+            };
+            let slot = Arc::new(Slot { name: name.as_slice().into(), value: value.clone(), user });
+            self.by_id.extend(stored::id(value).map(|id| (id, Arc::clone(&slot))));
+            self.by_name.insert(slot.name.clone(), slot);
+        }
+        !changes.is_empty()
     }
 }

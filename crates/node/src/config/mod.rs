@@ -32,7 +32,9 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use ringfort_cluster::{Capacity, DefaultLimit, Durability, DurabilityEdit, MemoryLimit, Topology};
+use ringfort_cluster::{
+    Capacity, DefaultLimit, Durability, DurabilityEdit, MemoryLimit, SharedMap, Topology,
+};
 use tokio::sync::Notify;
 
 pub use self::{
@@ -62,6 +64,9 @@ use crate::{
 /// replica must not begin to follow its old primary.
 pub const SOURCE: &str = "replicaof";
 
+/// The bytes of a value in `CONFIG SET`.
+const VALUE_LIMIT: usize = 512 << 10;
+
 /// The settings in force, replaced as a whole when one is changed.
 #[derive(Debug, Default)]
 pub struct Config {
@@ -70,7 +75,7 @@ pub struct Config {
     at_start: Arc<Settings>,
     /// What the cluster has for all nodes, as this one has taken it over. The lock makes changes one after the other, so
     /// that none is lost.
-    of_cluster: Mutex<BTreeMap<String, String>>,
+    of_cluster: Mutex<SharedMap<String, String>>,
     /// The file that the node was started with.
     file: Option<PathBuf>,
     /// Connections of clients for which the process may open files, if that is known.
@@ -573,6 +578,11 @@ impl Config {
 
     /// Sorts a change of several directives by whom it is for, if it can be made.
     pub fn plan(&self, pairs: &[(&str, &str)]) -> Result<Plan, Refused> {
+        if let Some((name, _)) =
+            pairs.iter().find(|(name, text)| text.len() > VALUE_LIMIT && find(name).is_some())
+        {
+            return Err(Refused::bad(name, &format!("argument must have at most {VALUE_LIMIT} bytes")));
+        }
         let changed = self.checked(pairs)?;
         let mut plan = Plan::default();
         for (name, text) in pairs {
@@ -604,21 +614,19 @@ impl Config {
 
     /// Takes over what the cluster has for all nodes: the directives that were set for it since this was last called, so
     /// that those which were given another value on this node alone keep that.
-    pub fn adopt(&self, directives: &BTreeMap<String, String>, slot_rule: &str) {
+    pub fn adopt(&self, directives: &SharedMap<String, String>, slot_rule: &str) {
         let mut known = lock(&self.of_cluster);
         let before = self.load();
-        let is_new = |(name, text): &(&str, &str)| known.get(*name).is_none_or(|known| known != text);
-        let set = directives.iter().map(|(name, text)| (name.as_str(), text.as_str()));
+        let last = std::mem::replace(&mut *known, directives.clone());
+        let set = directives.changes_since(&last).filter(|(name, ..)| !name.starts_with(acl::PREFIX));
+        let set = set.filter_map(|(name, _, text)| Some((name.as_str(), text?.as_str())));
         let rule = (before.slot_rule != slot_rule).then_some(("slot-rule", slot_rule));
-        let set: Vec<_> = set.filter(is_new).chain(rule).collect();
+        let set: Vec<_> = set.chain(rule).collect();
         if set.is_empty() {
             return;
         }
         let mut settings = Settings::clone(&before);
         for (name, text) in &set {
-            if name.starts_with(acl::PREFIX) {
-                continue;
-            }
             if *name == SOURCE {
                 (*text).clone_into(&mut settings.source);
                 continue;
@@ -632,7 +640,6 @@ impl Config {
             }
         }
         self.store(settings);
-        known.clone_from(directives);
     }
 
     /// Adopts the cluster's number of replicas and its durability.
@@ -865,7 +872,7 @@ mod tests {
         }
         let config = Config::new(settings);
         let now = |config: &Config| (config.load().timeout, config.load().maxmemory_samples);
-        let mut cluster = BTreeMap::from([("timeout".to_owned(), "9".to_owned())]);
+        let mut cluster = SharedMap::from([("timeout".to_owned(), "9".to_owned())]);
         config.adopt(&cluster, "a{*}");
         assert_eq!(config.overruled(), ["timeout"]);
         assert_eq!((now(&config), config.load().slot_rule.as_str()), ((9, 7), "a{*}"));

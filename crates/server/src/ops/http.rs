@@ -202,7 +202,7 @@ impl Server {
             }
         };
         let is_allowed = allowed.split(", ").any(|method| method == request.method().as_str());
-        if is_allowed && let Err(denied) = self.ops.check(request.headers(), caller, needs) {
+        if is_allowed && let Err(denied) = self.ops.check(request, caller, needs) {
             return refusal(denied).await;
         }
         match (request.method(), request.uri().path()) {

@@ -2,12 +2,12 @@
 //!
 //! A request needs the right to run the command that does the same. Whoever sends no name and password is, as on the other
 //! ports, the user whom the certificate names, or else `default`, if that user needs no password. The setting `admin-auth`
-//! says which requests need no right at all.
+//! says which requests need no right at all. In protected mode, only the node's own machine may change anything.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use hyper::header::{AUTHORIZATION, HeaderMap};
+use hyper::{Request, header::AUTHORIZATION};
 use ringfort_protocol::OwnedArgs;
 
 use super::Ops;
@@ -16,7 +16,11 @@ use crate::{
     commands::{access, resolve},
     config::{AdminAuth, Settings},
     env::Now,
+    net::is_protected,
 };
+
+const PROTECTED: &str =
+    "this node is in protected mode: it has no password, so it accepts changes only from its own machine";
 
 /// Who sends a request.
 #[derive(Clone, Debug)]
@@ -53,7 +57,7 @@ pub struct AtStart {
 pub(super) enum Denied {
     /// It has no name and password, or wrong ones. The answer is to wait for this long.
     Login(Duration),
-    /// Its user may not run the command, for this reason.
+    /// It is not allowed, for this reason.
     Command(String),
 }
 
@@ -65,12 +69,16 @@ impl Ops {
             .map_or_else(|| Arc::clone(&self.at_start.settings), |watched| watched.node.config.load())
     }
 
-    /// Checks whether a request with these headers may have what it asks for.
-    pub(super) fn check(&self, headers: &HeaderMap, from: &Caller, needs: Needs) -> Result<(), Denied> {
-        if needs.from > self.settings().admin_auth {
+    /// Checks whether a request may have what it asks for.
+    pub(super) fn check<B>(&self, request: &Request<B>, from: &Caller, needs: Needs) -> Result<(), Denied> {
+        let settings = self.settings();
+        if !request.method().is_safe() && is_protected(self.users(), &settings, &from.address.into()) {
+            return Err(Denied::Command(PROTECTED.into()));
+        }
+        if needs.from > settings.admin_auth {
             return Ok(());
         }
-        let user = match headers.get(AUTHORIZATION) {
+        let user = match request.headers().get(AUTHORIZATION) {
             None => self.user_without_password(from).ok_or(Duration::ZERO),
             Some(value) => {
                 let (name, password) = credentials(value.as_bytes()).unwrap_or_default();

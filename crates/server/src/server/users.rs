@@ -11,9 +11,9 @@ use crate::{
 };
 
 /// Reads the users that the settings name.
-pub(super) fn given(settings: &Settings) -> Result<Vec<Stored>, StartError> {
+pub(super) fn given(settings: &Settings) -> Result<Stored, StartError> {
     let (path, text) = match (&settings.aclfile, &settings.users[..]) {
-        (file, []) if file.is_empty() => return Ok(Vec::new()),
+        (file, []) if file.is_empty() => return Ok(Stored::default()),
         (file, []) => {
             let text = files::read(Path::new(file));
             let text =

@@ -97,7 +97,6 @@ fn a_pause_of_all_lets_only_its_end_pass() {
 fn add_user(node: &Node, value: &str) {
     node.users.renew(|sources| {
         sources.of_cluster = [("user ann".to_owned(), value.to_owned())].into();
-        true
     });
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hyper::{
     StatusCode,
-    header::{AUTHORIZATION, HeaderMap, HeaderValue, ORIGIN, SET_COOKIE},
+    header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue, ORIGIN, SET_COOKIE},
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -13,7 +13,7 @@ use super::{
     Call, Console,
     failure::Failure,
     json,
-    sessions::{LIFETIME_SECONDS, Secrets, TOKEN_HEADER, claims_session},
+    sessions::{COOKIE_PREFIX, LIFETIME_SECONDS, Secrets, TOKEN_HEADER, claims_session},
 };
 use crate::{
     acl::{DEFAULT, User},
@@ -67,7 +67,7 @@ impl Console {
         access: Access,
     ) -> Result<Option<Identity>, Failure> {
         let settings = node.config.load();
-        if is_protected(node, &settings, &caller.address.into()) {
+        if is_protected(&node.users, &settings, &caller.address.into()) {
             return Err(Failure::forbidden(PROTECTED));
         }
         let command = match access {
@@ -96,10 +96,9 @@ impl Console {
         headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<Option<Identity>, Failure> {
-        let session = Secrets::of_request(headers, &cookie_name(caller));
-        if let Some(user) =
-            session.and_then(|secrets| self.sessions.user(&secrets, &node.users, node.clock.boot()))
-        {
+        let (member, now) = (node.member(), node.clock.boot());
+        let user_of = |secrets| self.sessions.user(secrets, &node.users, member, now);
+        if let Some(user) = Secrets::of_request(headers).iter().find_map(user_of) {
             return Ok(Some(Identity { user, has_session: true }));
         }
         // A page that believes it is a limited user must not go on as `default`.
@@ -137,19 +136,20 @@ fn lacks_tls(settings: &Settings, caller: &Caller) -> bool {
     settings.port == 0 && !caller.is_tls && (!is_local || settings.tls.auth_clients == Demand::Yes)
 }
 
-/// Nodes on one host share the cookies of a browser, so each has its own name.
-fn cookie_name(caller: &Caller) -> String {
-    format!("ringfort-{}", caller.local.port())
+/// A browser shares cookies among the ports of a host, so the name depends on the node and on the address that the browser
+/// uses for it. Behind a port mapping, only the `Host` header has that address.
+fn cookie_name(call: &Call) -> String {
+    let host = call.headers.get(HOST).map_or(&[][..], HeaderValue::as_bytes);
+    let digest = blake3::hash(&[&call.watched.node.id.0[..], host].concat());
+    format!("{COOKIE_PREFIX}{}", &digest.to_hex()[..16])
 }
 
 /// Adds the session cookie to an answer. Without a `Path`, it is sent to the API alone.
 fn set_cookie(call: &Call, mut answer: Answer, value: &str, seconds: u64) -> Answer {
     let behind_tls = call.headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
     let secure = if call.caller.is_tls || behind_tls { "; Secure" } else { "" };
-    let cookie = format!(
-        "{}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}",
-        cookie_name(&call.caller)
-    );
+    let cookie =
+        format!("{}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}", cookie_name(call));
     answer.headers_mut().insert(SET_COOKIE, HeaderValue::try_from(cookie).expect("it is ASCII"));
     answer
 }
@@ -177,14 +177,16 @@ pub(super) async fn log_in(call: Arc<Call>) -> Result<Answer, Failure> {
     let Login { user, password } = call.parse_body()?;
     let name = if user.is_empty() { DEFAULT } else { user.as_bytes() };
     let user = call.console.verify(&call.caller, name, password.as_bytes()).await?;
-    let secrets = call.console.sessions.open(&user, call.watched.node.clock.boot());
+    let node = &call.watched.node;
+    let login = node.users.log_in(Arc::clone(&user));
+    let secrets = call.console.sessions.open(login, node.member(), node.clock.boot());
     let answer = json(&json!({ "user": String::from_utf8_lossy(&user.name), "token": secrets.token }));
     Ok(set_cookie(&call, answer, &secrets.cookie, LIFETIME_SECONDS))
 }
 
 /// `DELETE session`
 pub(super) async fn log_out(call: Arc<Call>) -> Result<Answer, Failure> {
-    if let Some(secrets) = Secrets::of_request(&call.headers, &cookie_name(&call.caller)) {
+    for secrets in Secrets::of_request(&call.headers) {
         call.console.sessions.close(&secrets);
     }
     Ok(set_cookie(&call, json(&json!({})), "", 0))

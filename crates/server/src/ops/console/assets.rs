@@ -41,6 +41,7 @@ static FILES: &[(&str, &str)] = embed![
     "src/keys/view.js",
     "src/login.js",
     "src/route.js",
+    "src/session.js",
     "src/terminal/arguments.js",
     "src/terminal/completion.js",
     "src/terminal/replies.js",

@@ -11,7 +11,7 @@ use std::{
 use hyper::StatusCode;
 use ringfort_protocol::{Args, OwnedArgs, encode_command, split_inline};
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 
 use super::{
     Call,
@@ -73,20 +73,21 @@ const UNSUPPORTED: [&str; 17] = [
 struct Batch {
     #[serde(default)]
     db: u8,
-    commands: Vec<Value>,
+    /// Kept as text, so that numbers reach the command with exactly their digits.
+    commands: Vec<Box<RawValue>>,
 }
 
 /// Parses a line as `redis-cli` does, or a list of arguments.
-fn parse_command(command: &Value) -> Result<OwnedArgs, Failure> {
-    let args: OwnedArgs = match command {
-        Value::String(line) => split_inline(line.as_bytes())
-            .map_err(|_| Failure::bad_request("The command has unbalanced quotes."))?,
-        Value::Array(args) => {
-            let args: Option<Vec<Vec<u8>>> = args.iter().map(parse_argument).collect();
-            let invalid = r#"An argument must be a string, a number, or {"hex": "..."}."#;
-            args.ok_or_else(|| Failure::bad_request(invalid))?.iter().map(Vec::as_slice).collect()
-        }
-        _ => return Err(Failure::bad_request("A command must be a line of text, or a list of arguments.")),
+fn parse_command(command: &RawValue) -> Result<OwnedArgs, Failure> {
+    let args: OwnedArgs = if let Ok(args) = serde_json::from_str::<Vec<&RawValue>>(command.get()) {
+        let args: Option<Vec<Vec<u8>>> = args.into_iter().map(parse_argument).collect();
+        let invalid = r#"An argument must be a string, a number, or {"hex": "..."}."#;
+        args.ok_or_else(|| Failure::bad_request(invalid))?.iter().map(Vec::as_slice).collect()
+    } else if let Ok(line) = serde_json::from_str::<String>(command.get()) {
+        split_inline(line.as_bytes())
+            .map_err(|_| Failure::bad_request("The command has unbalanced quotes."))?
+    } else {
+        return Err(Failure::bad_request("A command must be a line of text, or a list of arguments."));
     };
     let words = args.as_args();
     if words.is_empty() {
@@ -125,11 +126,14 @@ fn waits_for_data(name: &str, args: Args<'_>) -> bool {
     }
 }
 
-fn parse_argument(argument: &Value) -> Option<Vec<u8>> {
-    match argument {
-        Value::String(text) => Some(text.as_bytes().into()),
-        Value::Number(number) => Some(number.to_string().into()),
-        _ => {
+fn parse_argument(argument: &RawValue) -> Option<Vec<u8>> {
+    let text = argument.get();
+    if text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
+        return Some(text.into());
+    }
+    match serde_json::from_str(text).ok()? {
+        Value::String(text) => Some(text.into()),
+        argument => {
             let digit = |byte: &u8| char::from(*byte).to_digit(16);
             let pairs = argument.get("hex")?.as_str()?.as_bytes().chunks(2);
             pairs.map(|pair| u8::try_from(digit(&pair[0])? << 4 | digit(pair.get(1)?)?).ok()).collect()
@@ -239,7 +243,8 @@ pub(super) async fn run(call: Arc<Call>) -> Result<Answer, Failure> {
                 "A request may have at most {API_COMMANDS_LIMIT} commands."
             )));
         }
-        let commands: Vec<OwnedArgs> = commands.iter().map(parse_command).collect::<Result<_, _>>()?;
+        let commands: Vec<OwnedArgs> =
+            commands.iter().map(|command| parse_command(command)).collect::<Result<_, _>>()?;
         let mut connection = Connection::open(call, REPLY_STRING_LIMIT)?;
         if db != 0 {
             connection.call(&["SELECT", &db.to_string()])?;
@@ -254,7 +259,8 @@ pub(super) async fn run(call: Arc<Call>) -> Result<Answer, Failure> {
 pub(super) async fn query(call: Arc<Call>, subcommand: &'static str) -> Result<Answer, Failure> {
     let count = call.parameter("count")?.unwrap_or(USUAL_COUNT).to_string();
     call.respond(move |call| {
-        Connection::open(call, REPLY_KEPT_LIMIT)?.call_json::<Value>(&["RINGFORT", subcommand, &count])
+        Connection::open(call, REPLY_KEPT_LIMIT)?
+            .call_json::<Box<RawValue>>(&["RINGFORT", subcommand, &count])
     })
     .await
 }
@@ -291,6 +297,7 @@ mod tests {
     use super::*;
 
     fn parse(command: Value) -> Option<Vec<Vec<u8>>> {
+        let command = serde_json::value::to_raw_value(&command).unwrap();
         parse_command(&command).ok().map(|args| args.as_args().iter().map(<[u8]>::to_vec).collect())
     }
 

@@ -10,9 +10,10 @@ use std::{
 
 use hyper::header::{COOKIE, HeaderMap};
 use lru::LruCache;
+use ringfort_cluster::Member;
 
 use crate::{
-    acl::{User, UserId, Users},
+    acl::{Login, User, Users},
     env::random,
     runtime::lock::lock,
 };
@@ -20,10 +21,16 @@ use crate::{
 /// The header with the token. The page sends it with every request, and [`NO_TOKEN`] before a login.
 pub(super) const TOKEN_HEADER: &str = "x-ringfort-session";
 
+/// How the names of session cookies begin.
+pub(super) const COOKIE_PREFIX: &str = "ringfort-";
+
 const NO_TOKEN: &str = "none";
 
 /// The sessions of a node. The least recently used one makes room.
 const SESSIONS_LIMIT: usize = 1_024;
+
+/// The session cookies of a request that are tried. Browsers keep fewer for a host.
+const COOKIES_LIMIT: usize = 200;
 
 /// How long a session lasts.
 pub(super) const LIFETIME_SECONDS: u64 = 12 * 3_600;
@@ -40,14 +47,17 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
-    /// Reads them from a request.
-    pub(super) fn of_request(headers: &HeaderMap, cookie_name: &str) -> Option<Self> {
+    /// The token of a request, paired with each of its session cookies. Some may belong to other nodes.
+    pub(super) fn of_request(headers: &HeaderMap) -> Vec<Self> {
+        let Some(token) = headers.get(TOKEN_HEADER).and_then(|token| token.to_str().ok()) else {
+            return Vec::new();
+        };
         let lines = headers.get_all(COOKIE).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
         let lines: Vec<_> = lines.collect();
-        let mut pairs =
+        let pairs =
             lines.iter().flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        let (_, cookie) = pairs.find(|(name, _)| *name == cookie_name)?;
-        Some(Self { cookie: cookie.into(), token: headers.get(TOKEN_HEADER)?.to_str().ok()?.into() })
+        let cookies = pairs.filter(|(name, _)| name.starts_with(COOKIE_PREFIX)).take(COOKIES_LIMIT);
+        cookies.map(|(_, cookie)| Self { cookie: cookie.into(), token: token.into() }).collect()
     }
 
     fn key(&self) -> blake3::Hash {
@@ -56,9 +66,9 @@ impl Secrets {
 }
 
 struct Session {
-    user: UserId,
-    /// The digests of the user's passwords at the login.
-    passwords: Vec<String>,
+    login: Arc<Login>,
+    /// The incarnation of the node. One that was declared dead may have missed that the user was disabled for a while.
+    member: Member,
     /// By [`crate::env::Clock::boot`].
     expires_ns: u64,
 }
@@ -76,27 +86,27 @@ impl Default for Sessions {
 
 impl Sessions {
     /// Starts a session for a user who has given a valid password.
-    pub(super) fn open(&self, user: &User, now_ns: u64) -> Secrets {
+    pub(super) fn open(&self, login: Arc<Login>, member: Member, now_ns: u64) -> Secrets {
         let secret = || blake3::Hash::from_bytes(random::bytes()).to_hex().to_string();
         let secrets = Secrets { cookie: secret(), token: secret() };
         let expires_ns = now_ns + LIFETIME_SECONDS * 1_000_000_000;
-        lock(&self.0)
-            .put(secrets.key(), Session { user: user.id, passwords: user.passwords().collect(), expires_ns });
+        lock(&self.0).put(secrets.key(), Session { login, member, expires_ns });
         secrets
     }
 
-    /// The user of a session, with its current rights. The session ends when the user is deleted or disabled, loses a
-    /// password, or gets its first one.
-    pub(super) fn user(&self, secrets: &Secrets, users: &Users, now_ns: u64) -> Option<Arc<User>> {
+    /// The user of a session, with its current rights.
+    pub(super) fn user(
+        &self,
+        secrets: &Secrets,
+        users: &Users,
+        member: Member,
+        now_ns: u64,
+    ) -> Option<Arc<User>> {
         let mut sessions = lock(&self.0);
         let session = sessions.get(&secrets.key())?;
-        let has_passwords = |user: &User| {
-            let is_kept = |password: &String| user.passwords().any(|current| current == *password);
-            user.needs_no_password || (!session.passwords.is_empty() && session.passwords.iter().all(is_kept))
-        };
         let user = users
-            .get(session.user)
-            .filter(|user| now_ns < session.expires_ns && user.is_on && has_passwords(user));
+            .logged_in(&session.login)
+            .filter(|_| now_ns < session.expires_ns && member == session.member);
         if user.is_none() {
             sessions.pop(&secrets.key());
         }
@@ -110,22 +120,30 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_cluster::{Incarnation, NodeId};
+
     use super::*;
     use crate::{acl::Sources, commands::access::catalog};
+
+    const MEMBER: Member = Member { node: NodeId([1; 20]), incarnation: Incarnation(1) };
 
     fn users(password: &str) -> Users {
         Users::new(catalog(), Sources { requirepass: password.into(), ..Sources::default() })
     }
 
+    fn open(sessions: &Sessions, users: &Users) -> Secrets {
+        sessions.open(users.log_in(users.default_user()), MEMBER, 0)
+    }
+
     #[test]
     fn a_session_needs_both_secrets_and_expires() {
         let (sessions, users) = (Sessions::default(), users("secret"));
-        let secrets = sessions.open(&users.default_user(), 0);
+        let secrets = open(&sessions, &users);
         let guessed = Secrets { cookie: secrets.cookie.clone(), token: String::new() };
-        assert!(sessions.user(&guessed, &users, 0).is_none());
+        assert!(sessions.user(&guessed, &users, MEMBER, 0).is_none());
         let end = LIFETIME_SECONDS * 1_000_000_000;
         assert_eq!(
-            [end - 1, end, 0].map(|now| sessions.user(&secrets, &users, now).is_some()),
+            [end - 1, end, 0].map(|now| sessions.user(&secrets, &users, MEMBER, now).is_some()),
             [true, false, false]
         );
     }
@@ -133,17 +151,28 @@ mod tests {
     #[test]
     fn a_new_password_ends_a_session() {
         for before in ["", "old"] {
-            let sessions = Sessions::default();
-            let secrets = sessions.open(&users(before).default_user(), 0);
-            assert!(sessions.user(&secrets, &users(before), 0).is_some());
-            assert!(sessions.user(&secrets, &users("new"), 0).is_none(), "{before}");
+            let (sessions, users) = (Sessions::default(), users(before));
+            let secrets = open(&sessions, &users);
+            assert!(sessions.user(&secrets, &users, MEMBER, 0).is_some());
+            users.renew(|sources| sources.requirepass = "new".into());
+            assert!(sessions.user(&secrets, &users, MEMBER, 0).is_none(), "{before}");
         }
+    }
+
+    #[test]
+    fn a_session_ends_with_the_incarnation_of_its_node() {
+        let (sessions, users) = (Sessions::default(), users("secret"));
+        let next = Member { incarnation: Incarnation(2), ..MEMBER };
+        assert!(sessions.user(&open(&sessions, &users), &users, next, 0).is_none());
     }
 
     #[test]
     fn the_number_of_sessions_is_bounded() {
         let (sessions, users) = (Sessions::default(), users(""));
-        let all: Vec<_> = (0..=SESSIONS_LIMIT).map(|_| sessions.open(&users.default_user(), 0)).collect();
-        assert_eq!([0, 1].map(|index| sessions.user(&all[index], &users, 0).is_some()), [false, true]);
+        let all: Vec<_> = (0..=SESSIONS_LIMIT).map(|_| open(&sessions, &users)).collect();
+        assert_eq!(
+            [0, 1].map(|index| sessions.user(&all[index], &users, MEMBER, 0).is_some()),
+            [false, true]
+        );
     }
 }
