@@ -288,10 +288,10 @@ impl Agent {
         }
         self.detector.stir();
         let lease = self.topology.settings.lease();
-        if self.contact.ends_outage(now.owed, from.node, &self.raft.voters, lease)
+        if let Some(began) = self.contact.ends_outage(now.owed, from.node, &self.raft.voters, lease)
             && !mistake("blame_outage_on_peers")
         {
-            self.promiser.end_outage(now.owed, lease);
+            self.promiser.end_outage(began..now.owed, lease);
         }
         let received = match body {
             Body::Beat(_) => Received::Heartbeat(from.node),
@@ -331,6 +331,12 @@ impl Agent {
     #[cfg(test)]
     pub(super) fn forget_contact(&mut self) {
         self.contact = Contact::new(self.me().node);
+    }
+
+    /// Lets the simulation give every node a full grace period after the next outage.
+    #[cfg(test)]
+    pub(super) fn forget_grace(&mut self) {
+        self.promiser.forget_grace();
     }
 
     /// Whether a datagram must be ignored because its sender may belong to an earlier generation of the cluster. A

@@ -21,25 +21,24 @@ impl Contact {
         Self { me, heard: BTreeMap::new() }
     }
 
-    /// Records a datagram. Returns whether it ends an outage: a lease or more in which no majority was heard. The time before
-    /// the first contact is not an outage.
+    /// Records a datagram. If it ends an outage, returns when that began: a lease after a majority was last heard. The time
+    /// before the first contact is not an outage.
     pub(super) fn ends_outage(
         &mut self,
         now: BootTime,
         from: NodeId,
         voters: &Voters,
         lease: Duration,
-    ) -> bool {
+    ) -> Option<BootTime> {
         if !voters.contains(from) {
-            return false;
+            return None;
         }
         let before = self.majority_heard(now, voters);
         if self.heard.insert(from, now).is_none() {
             self.heard.retain(|node, _| voters.contains(*node));
         }
-        before != BootTime::NEVER
-            && now.since(before) >= lease
-            && now.since(self.majority_heard(now, voters)) < lease
+        let is_back = now.since(self.majority_heard(now, voters)) < lease;
+        (before != BootTime::NEVER && now.since(before) >= lease && is_back).then(|| before + lease)
     }
 
     /// The latest time since which a majority has been heard, this node included.
@@ -61,7 +60,9 @@ mod tests {
         let voters = Voters { old: (1..=count).map(id).collect(), ..Voters::default() };
         let mut contact = Contact::new(id(1));
         let ends = |(at, from): &&(u64, u8)| {
-            contact.ends_outage(BootTime(at * 1_000_000), id(*from), &voters, Duration::from_millis(200))
+            contact
+                .ends_outage(BootTime(at * 1_000_000), id(*from), &voters, Duration::from_millis(200))
+                .is_some()
         };
         datagrams.iter().filter(ends).map(|(at, _)| *at).collect()
     }

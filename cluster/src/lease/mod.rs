@@ -34,7 +34,8 @@
 //!   consents: else a leader that is cut off, which hears nobody, would refuse all others, and keep that when it comes
 //!   back.
 //! - A member that regains contact with a majority renews all its promises. They have expired during the outage, and the
-//!   nodes whose heartbeats arrive last would be declared dead.
+//!   nodes whose heartbeats arrive last would be declared dead. Further outages suspend this grace period, and do not
+//!   restart it until the node has been in contact: else a voter that stalls repeatedly would keep a dead node alive.
 //! - A node that hears none of the answers has no lease, though its beats keep every promise alive. Its beats say which
 //!   answers it has received. Voters rarely answer a node that receives none, or receives them too late for a lease,
 //!   so that their promises to it expire.

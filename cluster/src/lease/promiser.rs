@@ -11,9 +11,10 @@
 //! later one, so a beat that waited in the socket has been counted by then. And a node that is not in the topology gets
 //! no promise and no entry, so strangers cannot fill the tables.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use crate::{
+    host::mistake,
     ids::{Incarnation, Member, NodeId, Version},
     lease::{
         BEAT, BootTime, MAX_LEASE,
@@ -32,8 +33,8 @@ pub const REPORT: Duration = BEAT;
 /// start is finished, above all on a busy machine.
 pub const FIRST_BEAT: u32 = 5;
 
-/// How many leases of time each node has for its first heartbeat after an outage of the quorum. A node that has missed
-/// answers may have to wait two leases for the next one.
+/// The grace period, in leases, that each node has for its first heartbeat after an outage of the quorum. A node that has
+/// missed answers may have to wait two leases for the next one.
 const AFTER_OUTAGE: u32 = 3;
 
 /// Refusals that are remembered at most; a member that has this many refuses no other node. They are dropped when the
@@ -62,6 +63,8 @@ struct Entry {
     /// Until when the promise to `known` holds, and when it was last given.
     until: BootTime,
     given: BootTime,
+    /// The end of its grace period, if it has not been in contact since an outage.
+    grace_until: Option<BootTime>,
     /// The newest incarnation that has beaten here, and the counter of its newest beat.
     seen: Incarnation,
     counter: u64,
@@ -160,6 +163,7 @@ impl PromiseBook {
                 alive: false,
                 until: promised,
                 given: BootTime::NEVER,
+                grace_until: None,
                 seen: Incarnation(0),
                 counter: 0,
                 unheard: None,
@@ -169,6 +173,7 @@ impl PromiseBook {
                 entry.known = known;
                 entry.until = promised;
                 entry.given = BootTime::NEVER;
+                entry.grace_until = None;
             }
             entry.alive = node.state == NodeState::Alive;
             entry.asked.retain(|about, _| topology.nodes.contains_key(about));
@@ -209,7 +214,9 @@ impl PromiseBook {
             return Some(Reply::Refused);
         }
         let lease = beat.lease.min(MAX_LEASE);
-        if entry.is_deaf(now, self.turn_began, beat, lease) && now.since(entry.given) < lease * 2 {
+        if !entry.is_deaf(now, self.turn_began, beat, lease) {
+            entry.grace_until = None;
+        } else if now.since(entry.given) < lease * 2 {
             return None;
         }
         entry.unheard.get_or_insert(Unheard { counter: beat.counter, given: now, left: None });
@@ -218,11 +225,23 @@ impl PromiseBook {
         Some(Reply::Promise(lease))
     }
 
-    /// This member hears a majority again after an outage. Extends all promises, which only delays refusals.
-    pub fn end_outage(&mut self, now: BootTime, lease: Duration) {
+    /// This member hears a majority again after an outage. Extends all promises by a grace period, which only delays refusals.
+    ///
+    /// A node that has not been in contact since the previous outage gets only the rest of its grace period. Otherwise a voter
+    /// that stalls repeatedly would keep a dead node alive.
+    pub fn end_outage(&mut self, outage: Range<BootTime>, lease: Duration) {
         for entry in self.nodes.values_mut() {
-            entry.until = entry.until.max(now + lease * AFTER_OUTAGE);
+            let running = entry.grace_until.filter(|_| !mistake("restart_grace_period"));
+            let until = outage.end + running.map_or(lease * AFTER_OUTAGE, |end| end.since(outage.start));
+            entry.grace_until = Some(until);
+            entry.until = entry.until.max(until);
         }
+    }
+
+    /// Forgets which grace periods have begun.
+    #[cfg(test)]
+    pub(super) fn forget_grace(&mut self) {
+        self.nodes.values_mut().for_each(|entry| entry.grace_until = None);
     }
 
     /// Takes a probe of a leader. A consent answers it when promises are judged next and the promise is over, or when

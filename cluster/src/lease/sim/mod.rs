@@ -270,3 +270,30 @@ fn nobody_is_refused_when_a_total_partition_heals() {
     plan.rules.grace = false;
     assert!(seeds(&plan).any(|(_, story)| !story.declared.is_empty()));
 }
+
+#[test]
+fn a_voter_that_keeps_stalling_does_not_keep_a_failed_node_alive() {
+    for (fault, runs) in [(Fault::Lose, 100), (Fault::Lose, 400), (Fault::Deafen, 400)] {
+        // Node 3 fails after one second, and the run ends two seconds later.
+        let pauses = (1_000..3_000).step_by(250 + runs).map(|at| (2, at..at + 250)).collect();
+        let faults = vec![(fault, vec![3])];
+        let mut plan =
+            Plan { faults, pauses, every: (5_000, 5_001), troubled: 3_000, peace: 0, ..three(Vec::new()) };
+        for (seed, story) in seeds(&plan) {
+            let dead: Vec<_> = story.declared.iter().map(|member| member.node).collect();
+            assert_eq!(dead, [id(3)], "seed {seed}: {fault:?}, {runs} ms between stalls");
+        }
+        plan.rules.grace_runs_out = false;
+        assert!(seeds(&plan).all(|(_, story)| story.declared.is_empty()), "{fault:?}, {runs} ms");
+    }
+}
+
+#[test]
+fn the_grace_period_outlasts_a_brief_return_of_the_quorum() {
+    // Nodes 1 and 2 reach each other for 100 ms. Later they do so for good, 100 ms before node 3 is back.
+    let cuts = vec![(1, 2, 1_000..2_000), (1, 2, 2_100..3_000), (1, 3, 1_000..3_100), (2, 3, 1_000..3_100)];
+    for (seed, story) in seeds(&three(cuts)) {
+        assert_eq!(story.refused, [], "seed {seed}");
+        assert_eq!(story.starved, [], "seed {seed}");
+    }
+}

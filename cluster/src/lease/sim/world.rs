@@ -86,6 +86,8 @@ pub(super) struct Rules {
     pub both_clocks: bool,
     /// A member extends its promises after an outage. This makes deaths rarer, so it can hide the need for another rule.
     pub grace: bool,
+    /// A node that has not been in contact since the previous outage gets only the rest of that extension.
+    pub grace_runs_out: bool,
 }
 
 const ALL_RULES: Rules = Rules {
@@ -103,6 +105,7 @@ const ALL_RULES: Rules = Rules {
     consent: true,
     both_clocks: true,
     grace: true,
+    grace_runs_out: true,
 };
 
 /// What may go wrong in the world.
@@ -139,6 +142,8 @@ pub(super) struct Plan {
     pub faults: Vec<(Fault, Vec<u8>)>,
     /// What goes wrong in any case: between which two nodes nothing passes, and when, in milliseconds.
     pub cuts: Vec<(u8, u8, Range<u64>)>,
+    /// Which process is stopped in any case, and when, in milliseconds.
+    pub pauses: Vec<(u8, Range<u64>)>,
     /// Milliseconds between two faults, at least and at most.
     pub every: (u64, u64),
     /// Clocks run wrong by up to this many parts in a million.
@@ -163,6 +168,7 @@ impl Plan {
             rules: ALL_RULES,
             faults,
             cuts: Vec::new(),
+            pauses: Vec::new(),
             every: (10, 150),
             drift: 9_900,
             slew: 0,
@@ -210,6 +216,7 @@ enum Event {
     Propose { term: u64, change: Change },
     Fault,
     Cut { a: u8, b: u8, until: u64 },
+    Pause { node: u8, until: u64 },
 }
 
 /// A machine, its disk, and the process on it.
@@ -383,6 +390,9 @@ impl World {
         for (a, b, time) in world.plan.cuts.clone() {
             world.at(time.start * MS, Event::Cut { a, b, until: time.end * MS });
         }
+        for (node, time) in world.plan.pauses.clone() {
+            world.at(time.start * MS, Event::Pause { node, until: time.end * MS });
+        }
         // A second of peace, for everybody to get a lease.
         world.after(1_000 * MS, Event::Fault);
         world
@@ -450,6 +460,7 @@ impl World {
             Event::Lead { node, term } => self.lead(node, term),
             Event::Propose { term, change } => self.propose(term, &change),
             Event::Fault => self.fault(),
+            Event::Pause { node, until } => self.machine(node).paused_until = until,
             Event::Cut { a, b, until } => {
                 self.cut(a, b, until);
                 self.cut(b, a, until);
@@ -542,7 +553,7 @@ impl World {
     }
 
     fn read(&mut self, node: u8, life: u64) {
-        let (now, grace) = (self.now, self.plan.rules.grace);
+        let (now, rules) = (self.now, self.plan.rules);
         if self.machines[usize::from(node)].life != life {
             return;
         }
@@ -551,8 +562,11 @@ impl World {
         let reading = machine.reading(now);
         let Some(agent) = &mut machine.process else { return };
         for (from, bytes) in machine.socket.drain(..) {
-            if !grace {
+            if !rules.grace {
                 agent.forget_contact();
+            }
+            if !rules.grace_runs_out {
+                agent.forget_grace();
             }
             agent.receive(reading, Source::Udp(address(from)), &bytes).unwrap();
         }
