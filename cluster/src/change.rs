@@ -129,6 +129,8 @@ pub enum Change {
     AcknowledgeLoss(u64),
     /// A part of a change that is too large for one entry.
     Upload(Part),
+    /// A drained node is to leave the Raft group, so that it can be removed. Any [`Change::Drain`] of it cancels that.
+    StartRemoval(NodeId),
 }
 
 impl Change {
@@ -143,6 +145,7 @@ impl Change {
             Self::Raise(format) => *format,
             Self::Pin(_) => codec::LOAD,
             Self::LossyShards(..) | Self::Loss { .. } | Self::AcknowledgeLoss(_) => codec::LOSSES,
+            Self::StartRemoval(_) => codec::REMOVALS,
             Self::Recover { .. } => codec::CAPACITY,
             Self::SetDurability(_) | Self::AcceptLoss => codec::DURABILITY,
             Self::Shards(steps) if steps.iter().any(|change| change.step == Step::AwaitConsent) => {
@@ -391,8 +394,10 @@ impl Topology {
                 if *draining {
                     self.check_drain(node)?;
                 }
-                self.nodes.get_mut(node).ok_or(Refused::Unknown)?.draining = *draining;
+                let node = self.nodes.get_mut(node).ok_or(Refused::Unknown)?;
+                (node.draining, node.removing) = (*draining, false);
             }
+            Change::StartRemoval(node) => self.start_removal(node)?,
             Change::Remove(node) => self.remove(node, version)?,
             Change::Shards(changes) | Change::LossyShards(changes, _) => {
                 for change in changes {
@@ -481,18 +486,25 @@ impl Topology {
     }
 
     fn admit(&mut self, info: &NodeInfo, version: Version) -> Result<(), Refused> {
-        let (mut draining, mut capacity) = (false, None);
+        let (mut draining, mut removing, mut capacity) = (false, false, None);
         if let Some(known) = self.nodes.get(&info.id) {
             let (old, state) = (known.info.incarnation, known.state);
             if info.incarnation < old || (info.incarnation == old && state == NodeState::Dead) {
                 return Err(Refused::IncarnationOver);
             }
-            (draining, capacity) = (known.draining, known.capacity);
+            (draining, removing, capacity) = (known.draining, known.removing, known.capacity);
             if info.incarnation > old {
                 self.end(Member { node: info.id, incarnation: old }, version);
             }
         }
-        let node = Node { info: info.clone(), state: NodeState::Alive, draining, leaving: false, capacity };
+        let node = Node {
+            info: info.clone(),
+            state: NodeState::Alive,
+            draining,
+            leaving: false,
+            capacity,
+            removing,
+        };
         self.nodes.insert(info.id, node);
         // Only a node that has joined the current generation can ask for admission.
         self.recoveries.fenced.retain(|(fenced, _)| *fenced != info.id);
@@ -666,7 +678,14 @@ fn founded(cluster: ClusterId, settings: Settings, first: NodeInfo, version: Ver
         eligible: Vec::new(),
         loss_consent: LossConsent::NotNeeded,
     };
-    let node = Node { info: first, state: NodeState::Alive, draining: false, leaving: false, capacity: None };
+    let node = Node {
+        info: first,
+        state: NodeState::Alive,
+        draining: false,
+        leaving: false,
+        capacity: None,
+        removing: false,
+    };
     Topology {
         cluster,
         version,

@@ -1,10 +1,12 @@
-//! Keeps a node that can take over the shards of draining nodes.
+//! Keeps a node that can take over the shards of draining nodes, and decides when these give up their votes.
 //!
 //! Nodes of format 3 apply these changes without any check. All nodes must apply an entry alike, so the rules hold only
 //! once the cluster uses format 4.
 
 use crate::{
     change::Refused,
+    codec,
+    host::mistake,
     ids::NodeId,
     topology::{Node, NodeState, Topology},
 };
@@ -21,6 +23,22 @@ impl Topology {
     pub fn has_heir(&self, node: &NodeId) -> bool {
         let stays = |other: &Node| other.state == NodeState::Alive && !other.leaving;
         self.nodes.values().any(|other| other.info.id != *node && stays(other) && other.accepts_shards())
+    }
+
+    /// Whether a node is to leave the Raft group. Leaders of earlier releases take the vote of every draining node, so all
+    /// leaders do until the format is raised.
+    pub(crate) fn loses_vote(&self, node: &Node) -> bool {
+        node.removing || node.draining && (!self.supports(codec::REMOVALS) || mistake("drain_takes_vote"))
+    }
+
+    /// Marks a draining node as about to be removed.
+    pub(crate) fn start_removal(&mut self, node: &NodeId) -> Result<(), Refused> {
+        let node = self.nodes.get_mut(node).ok_or(Refused::Unknown)?;
+        if !node.draining {
+            return Err(Refused::Unfit);
+        }
+        node.removing = true;
+        Ok(())
     }
 
     /// Refuses to drain a node whose shards no other node could take.
@@ -50,7 +68,7 @@ impl Topology {
             self.nodes
                 .values_mut()
                 .filter(|node| node.info.weight > 0)
-                .for_each(|node| node.draining = false);
+                .for_each(|node| (node.draining, node.removing) = (false, false));
         }
     }
 }
@@ -92,6 +110,20 @@ mod tests {
         topology.apply(&drain(1)).expect("a repeated request changes nothing");
         topology.apply(&Change::Drain { node: NodeId([1; 20]), draining: false }).unwrap();
         topology.apply(&Change::Remove(last.node)).unwrap();
+    }
+
+    #[test]
+    fn a_drained_node_loses_its_vote_only_while_it_is_being_removed() {
+        let first = NodeId([1; 20]);
+        let loses_vote = |topology: &Topology| topology.loses_vote(&topology.nodes[&first]);
+        let mut topology = draining(codec::REMOVALS);
+        assert!(!loses_vote(&topology));
+        topology.apply(&Change::StartRemoval(first)).unwrap();
+        assert!(loses_vote(&topology));
+        topology.apply(&drain(1)).unwrap();
+        assert!(!loses_vote(&topology));
+        assert_eq!(topology.apply(&Change::StartRemoval(NodeId([2; 20]))), Err(Refused::Unfit));
+        assert!(loses_vote(&draining(codec::SERVED)), "as under a leader of the previous release");
     }
 
     #[test]

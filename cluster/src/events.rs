@@ -347,6 +347,7 @@ pub(crate) fn events_of(
         | Change::SetDurability(_)
         | Change::Pin(_)
         | Change::Upload(_)
+        | Change::StartRemoval(_)
         | Change::ProposeRule { .. }
         | Change::SettleRule { .. } => Vec::new(),
     }

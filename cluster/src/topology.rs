@@ -276,6 +276,9 @@ pub struct Node {
     /// Its memory, as it last announced it; `None` before its first announcement.
     #[serde(with = "Since::<{ codec::CAPACITY }>")]
     pub capacity: Option<Capacity>,
+    /// It is drained and about to be removed, so it gives up its vote.
+    #[serde(with = "Since::<{ codec::REMOVALS }>")]
+    pub removing: bool,
 }
 
 /// Whether a node takes part.

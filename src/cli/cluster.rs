@@ -4,7 +4,10 @@ use std::{thread::sleep, time::Duration};
 
 use clap::Subcommand;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-use ringfort_cluster::{council::Blocked, events::utc};
+use ringfort_cluster::{
+    council::{Blocked, voters_for},
+    events::utc,
+};
 
 use super::{
     client::Client,
@@ -107,10 +110,16 @@ pub(super) fn run(args: &Args) -> Result<(), String> {
                 left if has_heir(status, target) => Ok(left),
                 _ => Err(NO_HEIR.into()),
             })?;
-            done(&mut client, login, args.json, "The node is drained and can be removed.")
+            let text = "The node is drained and can be removed. A drained voter votes until then.";
+            done(&mut client, login, args.json, text)
         }
         Action::Remove { target } => {
+            // Read first, since the queried node may be the one that is removed.
+            let warning = status(&mut client).ok().and_then(|status| removal_warning(&status, target));
             client.call(&["RINGFORT", "REMOVE", target])?;
+            if let Some(warning) = warning {
+                eprintln!("warning: {warning}");
+            }
             done(&mut client, login, args.json, "The node is removed.")
         }
         Action::Hotkeys { count } => load::hot_keys(&mut client, *count, args.json),
@@ -198,11 +207,28 @@ fn has_heir(status: &Status, target: &str) -> bool {
     status.nodes.iter().any(|node| Some(&node.id) != id && node.state == "alive" && node.weight > 0)
 }
 
-/// What a node that is being drained still has: shards, copies, its vote, the leadership.
+/// What a node that is being drained still has: shards, copies, and the only vote, without which it could not be stopped.
 fn held_by(status: &Status, target: &str) -> usize {
     let Some(node) = find(status, target) else { return 0 };
-    let leads = status.leader.as_ref() == Some(&node.id);
-    node.primary_of + node.replica_of + usize::from(node.votes) + usize::from(leads)
+    let is_sole_voter = node.votes && status.nodes.len() == 2;
+    node.primary_of + node.replica_of + usize::from(is_sole_voter)
+}
+
+/// A warning if the nodes that remain after the removal of `target` would lose their quorum with one more failure.
+fn removal_warning(status: &Status, target: &str) -> Option<String> {
+    let is_meant = |node: &NodeStatus| node.id.starts_with(target) || node.address == target;
+    let means_dead = status.nodes.iter().any(|node| is_meant(node) && node.state == "dead");
+    let rest = status.nodes.iter().filter(|node| !is_meant(node) || means_dead && node.state != "dead");
+    let (all, running) = (rest.clone().count(), rest.filter(|node| node.state != "dead").count());
+    let needed = voters_for(all).max(3) / 2 + 2;
+    let remedy =
+        if all < 3 { "Add nodes with `ringfort server --join`" } else { "Start or replace the dead nodes" };
+    (running < needed).then(|| {
+        format!(
+            "the remaining nodes cannot survive a failure: that needs {needed} running nodes, and the cluster has \
+             {running}. {remedy}"
+        )
+    })
 }
 
 pub(super) fn status(client: &mut Client) -> Result<Status, String> {
@@ -398,15 +424,39 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_drained_when_it_neither_holds_nor_votes_nor_leads() {
-        let mut status = crowded();
-        assert!(held_by(&status, "abab") > 2);
-        (status.nodes[0].primary_of, status.nodes[0].replica_of) = (0, 0);
-        assert_eq!(held_by(&status, "abab"), 2);
-        status.nodes[0].votes = false;
-        assert_eq!(held_by(&status, "abab"), 1);
-        status.leader = None;
-        assert_eq!(held_by(&status, "abab"), 0);
+    fn a_node_is_drained_when_it_holds_neither_shards_nor_the_only_vote() {
+        assert_eq!(held_by(&crowded(), "abab"), 2 * 16_384);
+        assert_eq!(held_by(&with_states(&["draining", "alive", "alive"]), "0"), 0);
+        assert_eq!(held_by(&with_states(&["draining", "alive"]), "0"), 1);
+    }
+
+    /// Voters without shards, whose ids count from 0.
+    fn with_states(states: &[&str]) -> Status {
+        let node = |(id, state): (usize, &&str)| NodeStatus {
+            id: id.to_string(),
+            state: (*state).into(),
+            primary_of: 0,
+            replica_of: 0,
+            ..crowded().nodes.remove(0)
+        };
+        Status { nodes: states.iter().enumerate().map(node).collect(), ..crowded() }
+    }
+
+    #[test]
+    fn a_removal_warns_if_the_rest_cannot_survive_a_failure() {
+        for (states, warns) in [
+            (&["draining", "alive", "alive"][..], true),
+            (&["dead", "alive", "alive"], true),
+            (&["draining", "alive", "alive", "dead"], true),
+            (&["draining", "alive", "alive", "draining"], false),
+            (&["dead", "alive", "alive", "alive", "dead", "dead"], true),
+            (&["dead", "alive", "alive", "alive", "alive", "dead"], false),
+        ] {
+            assert_eq!(removal_warning(&with_states(states), "0").is_some(), warns, "{states:?}");
+        }
+        // All nodes have the same address, which then means the dead one.
+        let status = with_states(&["dead", "alive", "alive", "alive"]);
+        assert_eq!(removal_warning(&status, &status.nodes[0].address), None);
     }
 
     #[test]

@@ -404,10 +404,10 @@ def test_a_node_is_drained_brought_back_and_removed(page, cluster):
         return cluster.seen(last, first)
 
     seen = act("Drain", f"{cluster.seen(last, first)['primary_of']} shards and", "The node is drained")
-    assert (seen["state"], seen["primary_of"], seen["replica_of"], seen["votes"]) == ("draining", 0, 0, False)
+    assert (seen["state"], seen["primary_of"], seen["replica_of"], seen["votes"]) == ("draining", 0, 0, True)
     assert act("Undo drain", "gets its share", "The node is back in service.")["primary_of"] > 0
     act("Drain", "move to 2 other nodes", "The node is drained")
-    assert act("Remove", "its process stops", "The node is removed.") is None
+    assert act("Remove", "cannot survive a failure", "The node is removed.") is None
     assert last.wait() == 0
 
 

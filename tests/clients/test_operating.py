@@ -146,11 +146,31 @@ def test_the_leader_is_drained_without_an_error_in_any_log(cluster):
     cluster.add()
     cluster.until_settled(4)
     cluster.operate(via, "drain", leader.name)
-    cluster.operate(via, "remove", leader.name)
+    assert cluster.seen(leader, via)["votes"]
+    told = operate(cluster, via, "remove", leader.name)
+    assert (told.returncode, told.stderr) == (0, ""), told
     assert leader.wait() == 0
     cluster.until_settled(3)
     for node in cluster.nodes:
         assert "ERROR" not in node.logged(), node.logged()
+
+
+def test_a_drained_node_votes_until_it_is_removed(cluster):
+    crashes = next(node for node in cluster.nodes if cluster.seen(node, node)["id"] == node.status()["leader"])
+    stays, drained = (node for node in cluster.nodes if node is not crashes)
+    status = cluster.operate(stays, "drain", drained.name)
+    assert [node["votes"] for node in status["nodes"]] == [True] * 3
+    cluster.until("all copies are in sync", lambda: stays.status()["shards_short_of_copies"] == 0)
+    crashes.kill()
+    cluster.until("one node serves all shards", lambda: cluster.seen(stays, stays)["primary_of"] == 256)
+    with stays.connect() as client:
+        assert client("SET", "key", "value") == "OK"
+
+    told = operate(cluster, stays, "remove", drained.name)
+    assert told.returncode == 0 and "cannot survive a failure" in told.stderr, told
+    assert drained.wait() == 0
+    with stays.connect() as client:
+        assert client("GET", "key") == b"value"
 
 
 def test_a_node_that_waits_for_its_cluster_answers_loading():

@@ -4,7 +4,10 @@
 //! change of the council needs a majority of the old and of the new one. A free place goes to a node that is alive and
 //! has the log, in the zone that has the fewest voters. A voter that is gone keeps its place until another node can
 //! take it: a council of two would be no better than one of three with one gone, and a voter that comes back votes at
-//! once. For the same reason a draining voter keeps its place while its successor gets the log.
+//! once. For the same reason a voter that is being removed keeps its place while its successor gets the log.
+//!
+//! A drained node counts and votes like any other until it is removed. But it is likely to be shut down, so it is replaced as
+//! soon as it stops, and it is not the only voter if another node can be.
 //!
 //! Nodes often join zone by zone. So while all voters live, a zone with at least two voters more than another hands one place
 //! over to it. Otherwise the loss of one zone could take the majority.
@@ -18,6 +21,15 @@ use crate::{
 
 /// The most voters that a council has.
 pub const COUNCIL_LIMIT: usize = 5;
+
+/// The number of voters in a cluster of this many nodes.
+pub fn voters_for(nodes: usize) -> usize {
+    match nodes {
+        0..3 => 1,
+        3..5 => 3,
+        _ => COUNCIL_LIMIT,
+    }
+}
 
 /// What the choice rests on, beside the topology.
 pub struct Standing<'a> {
@@ -33,20 +45,17 @@ pub struct Standing<'a> {
 
 /// The voters that the council should have. Never empty if it was not.
 pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> {
-    let lasting = || topology.nodes.iter().filter(|(_, node)| !node.draining);
+    let lasting = || topology.nodes.iter().filter(|(_, node)| !topology.loses_vote(node));
     let present = lasting().filter(|(id, _)| !standing.gone.contains(id)).count();
-    let size = match (lasting().count(), present) {
-        (0..3, _) => 1,
-        (_, 0..5) => 3,
-        _ => COUNCIL_LIMIT,
-    };
+    let size = voters_for(lasting().count()).min(voters_for(present).max(3));
     let has_successor =
         lasting().any(|(id, node)| node.state == NodeState::Alive && !standing.voters.contains(id));
-    // In order of preference: living voters, dead ones that may return, other nodes, voters that are gone or draining.
+    // In order of preference: living voters, dead ones that may return, other nodes, voters that are to be replaced.
     let rank = |id: &NodeId, node: &Node| {
         let (votes, alive) = (standing.voters.contains(id), node.state == NodeState::Alive);
-        match (votes, standing.gone.contains(id)) {
-            _ if node.draining => (votes && size > 1 && has_successor).then_some(4),
+        let is_unfit = standing.gone.contains(id) || node.draining && (size == 1 || node.leaving || !alive);
+        match (votes, is_unfit) {
+            _ if topology.loses_vote(node) => (votes && size > 1 && has_successor).then_some(4),
             (true, false) => Some(u8::from(!alive)),
             (false, false) if alive && (standing.has_log)(id) => Some(2),
             (true, true) => Some(3),
@@ -54,19 +63,20 @@ pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> 
         }
     };
     let mut candidates: Vec<_> =
-        topology.nodes.iter().filter_map(|(id, node)| Some((rank(id, node)?, id, &node.info.zone))).collect();
+        topology.nodes.iter().filter_map(|(id, node)| Some((rank(id, node)?, id, node))).collect();
     let mut chosen = BTreeSet::new();
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
     while chosen.len() < size {
-        let best = candidates.iter().enumerate().min_by_key(|(_, (rank, id, zone))| {
-            (*rank, **id != standing.leader, taken.get(zone.as_str()).copied().unwrap_or(0), **id)
+        let best = candidates.iter().enumerate().min_by_key(|(_, (rank, id, node))| {
+            let in_zone = taken.get(node.info.zone.as_str()).copied().unwrap_or(0);
+            (*rank, **id != standing.leader, in_zone, node.draining, **id)
         });
         let Some((at, _)) = best else { break };
-        let (_, id, zone) = candidates.swap_remove(at);
+        let (_, id, node) = candidates.swap_remove(at);
         chosen.insert(*id);
         // Nodes without a zone are each a zone of their own.
-        if !zone.is_empty() {
-            *taken.entry(zone).or_default() += 1;
+        if !node.info.zone.is_empty() {
+            *taken.entry(&node.info.zone).or_default() += 1;
         }
     }
     // An even number of voters survives no more failures than the odd number below it, so one newcomer is left out.
@@ -89,7 +99,8 @@ pub fn choose(topology: &Topology, standing: &Standing<'_>) -> BTreeSet<NodeId> 
 
 /// A voter and the node that should take its place, if that spreads the voters more evenly over the zones.
 fn spread_over_zones(topology: &Topology, standing: &Standing<'_>) -> Option<(NodeId, NodeId)> {
-    let is_steady = |node: &&Node| node.state == NodeState::Alive && !node.draining && !node.leaving;
+    let is_steady =
+        |node: &&Node| node.state == NodeState::Alive && !topology.loses_vote(node) && !node.leaving;
     let voters: Vec<&Node> =
         standing.voters.iter().map(|id| topology.nodes.get(id).filter(is_steady)).collect::<Option<_>>()?;
     // The voters in the zone of a node. Nodes without a zone may be anywhere, so they neither give a place nor take one.
@@ -145,6 +156,15 @@ mod tests {
         topology.apply(&end).unwrap();
     }
 
+    fn drain(topology: &mut Topology, node: u8) {
+        topology.apply(&Change::Drain { node: id(node), draining: true }).unwrap();
+    }
+
+    fn start_removal(topology: &mut Topology, node: u8) {
+        drain(topology, node);
+        topology.apply(&Change::StartRemoval(id(node))).unwrap();
+    }
+
     fn chosen(topology: &Topology, voters: &[u8], gone: &[u8]) -> BTreeSet<NodeId> {
         let standing =
             Standing { voters: &ids(voters), leader: id(voters[0]), gone: &ids(gone), has_log: &|_| true };
@@ -163,7 +183,7 @@ mod tests {
     fn voters_stay_while_they_live_and_for_a_while_when_they_are_dead() {
         let mut topology = topology(&["", "", "", "", ""]);
         assert_eq!(chosen(&topology, &[5, 4, 3, 2, 1], &[]), ids(&[1, 2, 3, 4, 5]));
-        topology.apply(&Change::Drain { node: id(1), draining: true }).unwrap();
+        start_removal(&mut topology, 1);
         kill(&mut topology, 4);
         assert_eq!(chosen(&topology, &[2, 3, 4], &[]), ids(&[2, 3, 4]));
     }
@@ -183,23 +203,46 @@ mod tests {
     }
 
     #[test]
-    fn draining_keeps_the_quorum() {
-        let drain =
-            |topology: &mut Topology, node| topology.nodes.get_mut(&id(node)).unwrap().draining = true;
+    fn a_drained_node_votes_until_it_is_removed() {
+        for (nodes, voters) in [(3, &[1, 2, 3][..]), (4, &[1, 2, 3]), (5, &[1, 2, 3, 4, 5])] {
+            let mut topology = topology(&vec![""; nodes]);
+            [1, 2].into_iter().for_each(|node| drain(&mut topology, node));
+            assert_eq!(chosen(&topology, voters, &[]), ids(voters), "{nodes} nodes");
+            assert_eq!(chosen(&topology, &[3], &[]).len(), voters.len(), "{nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn a_drained_voter_is_replaced_when_it_stops_or_is_the_only_one() {
+        for (nodes, voters) in [(3, [1, 2, 3]), (4, [1, 2, 4])] {
+            let mut topology = topology(&vec![""; nodes]);
+            drain(&mut topology, 3);
+            topology.apply(&Change::Leave(info(3, 1).member())).unwrap();
+            assert_eq!(chosen(&topology, &[1, 2, 3], &[]), ids(&voters));
+            kill(&mut topology, 3);
+            assert_eq!(chosen(&topology, &[1, 2, 3], &[]), ids(&voters));
+        }
+        let mut two = topology(&[""; 2]);
+        drain(&mut two, 1);
+        assert_eq!(chosen(&two, &[1], &[]), ids(&[2]));
+    }
+
+    #[test]
+    fn a_removal_keeps_the_quorum() {
         let mut four = topology(&[""; 4]);
-        drain(&mut four, 3);
+        start_removal(&mut four, 3);
         let voters = ids(&[1, 2, 3]);
         let behind =
             Standing { voters: &voters, leader: id(1), gone: &ids(&[]), has_log: &|node| *node != id(4) };
         assert_eq!(choose(&four, &behind), voters);
         kill(&mut four, 4);
-        assert_eq!(chosen(&four, &[1, 2, 3], &[]), ids(&[1, 2]), "a drain ends without a successor, too");
+        assert_eq!(chosen(&four, &[1, 2, 3], &[]), ids(&[1, 2]), "a removal ends without a successor, too");
 
         let mut five = topology(&[""; 5]);
         [2, 3].into_iter().for_each(|node| kill(&mut five, node));
-        drain(&mut five, 5);
+        start_removal(&mut five, 5);
         assert_eq!(chosen(&five, &[1, 2, 3, 4, 5], &[]), ids(&[1, 2, 4]));
-        drain(&mut five, 4);
+        start_removal(&mut five, 4);
         assert_eq!(chosen(&five, &[1, 2, 3, 4, 5], &[]), ids(&[1, 2, 3, 4, 5]));
     }
 
@@ -237,9 +280,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_drained_or_removed_leaves_the_council() {
+    fn a_node_that_is_removed_leaves_the_council() {
         let mut topology = topology(&["", "", "", ""]);
-        topology.apply(&Change::Drain { node: id(1), draining: true }).unwrap();
+        start_removal(&mut topology, 1);
         assert_eq!(chosen(&topology, &[1, 2, 3], &[]), ids(&[2, 3, 4]));
         kill(&mut topology, 2);
         topology.apply(&Change::Remove(id(2))).unwrap();

@@ -61,7 +61,7 @@ use tokio::{
 };
 
 pub use self::{
-    choice::{COUNCIL_LIMIT, Standing, choose},
+    choice::{COUNCIL_LIMIT, Standing, choose, voters_for},
     contact::{JoinError, Joined, join, read_topology, topology_at},
     network::{MESSAGE_LIMIT, Rejection, Transport},
     propose::{PROPOSAL_SIZE_LIMIT, PROPOSALS_LIMIT, PROPOSE_LIMIT, ProposeError},

@@ -396,10 +396,12 @@ async fn until_council_is(cluster: &Cluster, voters: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_drained_leads_no_more_before_it_leaves_the_council() {
+async fn a_leader_that_is_being_removed_leads_no_more_before_it_leaves_the_council() {
     let cluster = Cluster::of(4).await;
     let first = cluster.node(1);
+    first.propose(Change::Raise(codec::REMOVALS)).await.unwrap();
     first.propose(drain(1, true)).await.unwrap();
+    first.propose(Change::StartRemoval(NodeId([1; 20]))).await.unwrap();
     first.reconcile(&BTreeSet::new()).await.unwrap();
     assert_eq!(first.configuration().voters, ids(&[1, 2, 3]), "that is for its successor to change");
     until(&first, |council| council.leader().is_some_and(|leader| leader != NodeId([1; 20]))).await;

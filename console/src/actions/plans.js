@@ -17,11 +17,11 @@ export const heirsOf = (cluster, { id }) =>
   cluster.nodes.filter((node) => node.id !== id && node.state === "alive" && node.weight > 0);
 
 /**
- * Shards, replicas, the vote and the leadership that a node still has.
+ * What a drain still has to move: shards, replicas, and the only vote of two nodes.
  * @type {(cluster: Cluster, node: Node) => number}
  */
 export const heldBy = (cluster, node) =>
-  node.primary_of + node.replica_of + Number(node.votes) + Number(cluster.leader === node.id);
+  node.primary_of + node.replica_of + Number(node.votes && cluster.nodes.length === 2);
 
 /** @type {(cluster: Cluster, done: string) => Progress} */
 const moving = ({ moves_left: left }, done) => ({ left, text: left ? `${plural(left, "step")} left.` : done });
@@ -38,7 +38,6 @@ export function drain(cluster, node, figures) {
   const warnings = [
     heirs.length <= cluster.replicas &&
       `With ${plural(heirs.length, "node")} left, shards cannot have ${plural(cluster.replicas, "replica")}.`,
-    heirs.length < 3 && "Fewer than three nodes remain, so one failure can stop the cluster.",
     used &&
       others.length &&
       used > free &&
@@ -50,7 +49,7 @@ export function drain(cluster, node, figures) {
     command: ["RINGFORT", "DRAIN", node.id],
     effects: [
       `${plural(node.primary_of, "shard")} and ${plural(node.replica_of, "replica")}${used ? `, about ${size(used)},` : ""} move to ${plural(heirs.length, "other node")}.`,
-      ...(node.votes ? ["The node gives up its vote in the Raft group."] : []),
+      ...(node.votes && cluster.nodes.length > 2 ? ["The node keeps its vote until it is removed."] : []),
       "Clients are served meanwhile, also by this node. You can undo the drain.",
     ],
     warning: warnings.filter(Boolean).join(" "),
@@ -71,7 +70,7 @@ export function undrain(node) {
     title: `Undo the drain of ${show(node.address)}?`,
     verb: "Undo drain",
     command: ["RINGFORT", "UNDRAIN", node.id],
-    effects: ["The node gets its share of the shards and replicas again, and may vote again."],
+    effects: ["The node gets its share of the shards and replicas again."],
     progress: (now) =>
       find(now, node.id)?.state === "draining"
         ? { left: 1, text: "Starting." }
@@ -81,7 +80,13 @@ export function undrain(node) {
 
 /** @type {(cluster: Cluster, node: Node) => Action} */
 export function remove(cluster, node) {
+  const rest = cluster.nodes.filter(({ id }) => id !== node.id);
+  const running = rest.filter(({ state }) => state !== "dead").length;
+  // A quorum of three or five voters, and one to spare.
+  const needed = rest.length < 5 ? 3 : 4;
   const warnings = [
+    running < needed &&
+      `The remaining nodes cannot survive a failure: that needs ${needed} running nodes, and the cluster will have ${running}.`,
     node.dead_for_ms !== null &&
       `It has been down for ${duration(node.dead_for_ms)}. Remove it only if it is gone for good: this cannot be undone.`,
     node.state === "dead" &&

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ringfort_cluster::{Change, Node, NodeId, NodeState, Refused, Topology, events::Kind};
+use ringfort_cluster::{Change, Node, NodeId, NodeState, Refused, Topology, codec, events::Kind};
 use ringfort_protocol::Args;
 
 use super::{
@@ -155,17 +155,23 @@ impl Control {
         if !known.draining {
             self.ask(Change::Drain { node, draining: true }).await?;
         }
+        if topology.supports(codec::REMOVALS) {
+            self.ask(Change::StartRemoval(node)).await?;
+        }
         let mut status = self.council.status();
         let left = status.wait_for(|status| !status.configuration.has(&node) && status.leader != Some(node));
-        match tokio::time::timeout(COUNCIL_LIMIT, left).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err("the node that received the request is stopping".into()),
-            Err(_) => Err(
-                "the node has not left the Raft group yet: check that a quorum of voters is up and that another \
-                 node can take its place, then try again"
-                    .into(),
-            ),
+        if let Ok(has_left) = tokio::time::timeout(COUNCIL_LIMIT, left).await.map(|left| left.is_ok()) {
+            return has_left
+                .then_some(())
+                .ok_or_else(|| "the node that received the request is stopping".into());
         }
+        // The node stays in the cluster, so it must not lose its vote later. Without a quorum this fails, too.
+        if self.council.topology().load().nodes.get(&node).is_some_and(|known| known.removing) {
+            let _ = self.ask(Change::Drain { node, draining: true }).await;
+        }
+        Err("the node has not left the Raft group yet: check that a quorum of voters is up and that another node can \
+             take its place, then try again"
+            .into())
     }
 }
 

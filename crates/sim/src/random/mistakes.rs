@@ -94,12 +94,10 @@ mistakes! {
 /// The number of seeds that `scripts/test` runs.
 const CI_SEEDS: u64 = 80;
 
-/// Expects one of CI's runs to fail `check`. CI shows that the same run passes without the mistake. To save time, only runs with
-/// all data commands are tried, and only those that begin with `opening`, if one is given.
-fn assert_caught_in_ci(mistake: &'static str, opening: Option<Kind>, check: &str) {
-    let runs = (0..CI_SEEDS).map(|seed| (seed, Setup::draw(seed))).filter(|(_, setup)| {
-        setup.workloads.contains(&Data) && opening.is_none_or(|kind| setup.openings.contains(&kind))
-    });
+/// Expects one of CI's runs to fail `check`. CI shows that the same run passes without the mistake. To save time, only the runs
+/// whose setup `is_suited` are tried.
+fn assert_caught_in_ci(mistake: &'static str, is_suited: impl Fn(&Setup) -> bool, check: &str) {
+    let runs = (0..CI_SEEDS).map(|seed| (seed, Setup::draw(seed))).filter(|(_, setup)| is_suited(setup));
     let mut failures = runs.filter_map(|(seed, setup)| simulate(seed, setup, Some(mistake)).err());
     let Some(failure) = failures.find(|failure| failure.message.starts_with(check)) else {
         panic!("no seed below {CI_SEEDS} fails the check \"{check}\" with the mistake {mistake}");
@@ -107,21 +105,33 @@ fn assert_caught_in_ci(mistake: &'static str, opening: Option<Kind>, check: &str
     println!("{mistake} is caught by {}", failure.summary());
 }
 
+/// Selects the runs with all data commands, and only those that begin with `opening`, if one is given.
+fn all_data(opening: Option<Kind>) -> impl Fn(&Setup) -> bool {
+    move |setup| setup.workloads.contains(&Data) && opening.is_none_or(|kind| setup.openings.contains(&kind))
+}
+
+/// Selects the runs in which a node crashes while another has this fault.
+fn crash_during(kind: Kind) -> impl Fn(&Setup) -> bool {
+    move |setup| setup.crash_during == Some(kind)
+}
+
 /// Defines a test for each mistake, with its name.
 macro_rules! mistakes_in_ci {
-    ($($name:ident: $opening:expr, $check:expr;)*) => {$(
+    ($($name:ident: $runs:expr, $check:expr;)*) => {$(
         #[test]
         fn $name() {
-            assert_caught_in_ci(stringify!($name), $opening, $check);
+            assert_caught_in_ci(stringify!($name), $runs, $check);
         }
     )*};
 }
 
 mistakes_in_ci! {
-    replica_applies_to_database_0: None, "equal copies";
-    replica_expires_by_own_clock: None, "equal copies";
-    undo_forgets_field_deadline: None, "equal copies";
-    evict_without_recall: Some(FillMemory), "leased copies";
-    recovery_commits_unanswered: Some(IsolateIn(Phase::LacksPrepare)), "atomic transactions";
-    recovery_aborts_prepared: Some(CrashInCommit), "atomic transactions";
+    replica_applies_to_database_0: all_data(None), "equal copies";
+    replica_expires_by_own_clock: all_data(None), "equal copies";
+    undo_forgets_field_deadline: all_data(None), "equal copies";
+    evict_without_recall: all_data(Some(FillMemory)), "leased copies";
+    recovery_commits_unanswered: all_data(Some(IsolateIn(Phase::LacksPrepare))), "atomic transactions";
+    recovery_aborts_prepared: all_data(Some(CrashInCommit)), "atomic transactions";
+    drain_takes_vote: crash_during(Drain), "service with a quorum";
+    restart_grace_period: crash_during(Stall), "service with a quorum";
 }

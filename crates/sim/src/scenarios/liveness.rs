@@ -71,13 +71,18 @@ fn a_write_that_waits_for_a_reserved_key_does_not_block_other_clients_of_its_lin
 }
 
 #[test]
-fn a_draining_voter_keeps_its_vote_until_it_is_replaced() {
+fn a_voter_that_is_being_removed_keeps_its_vote_until_it_is_replaced() {
     sim::run(1, async || {
         let cluster = Cluster::of(4, &[]).await;
+        let (mut client, address) = (cluster.connect(2).await, Cluster::address(0));
+        assert_eq!(client.call(&["RINGFORT", "DRAIN", &address]).await, "OK");
+        let id = cluster.state(0).unwrap().id;
+        let is_empty = async || !cluster.topology().shards.iter().any(|shard| shard.is_held_by(&id));
+        sim::until(10_000, "the node is drained", is_empty).await;
+        cluster.settle().await;
         // The next leader cannot send the log to the only node that does not vote.
         cluster.isolate(3, Traffic::Tcp);
-        let drain = ["RINGFORT", "DRAIN", &Cluster::address(0)];
-        assert!(!cluster.connect(0).await.call(&drain).await.is_error("ERR"));
+        client.send(&["RINGFORT", "REMOVE", &address]).await.unwrap();
         sim::sleep(300).await;
         cluster.kill(1);
         cluster.heal();

@@ -108,6 +108,7 @@ fn topology(nodes: usize, version: u64, owner: impl Fn(u16) -> Option<usize>) ->
             state: NodeState::Alive,
             draining: false,
             leaving: false,
+            removing: false,
             capacity: None,
         };
         (node.info.id, node)

@@ -284,8 +284,7 @@ fn spare(cluster: &Cluster) -> Option<Finding> {
         }
         (_, running) if all < 3 => (
             format!("only {all} of {running} running nodes are voters"),
-vec!["ringfort cluster status # nodes become voters when they have caught up, unless they are draining"
-                .into()],
+            vec!["ringfort cluster status # nodes become voters when they have caught up".into()],
         ),
         _ => (format!("{alive} of {all} voters are left"), vec![START_OTHERS.into()]),
     };
