@@ -14,16 +14,11 @@ from console import request
 from nodes import Cluster, ErrorReply
 
 STALL_SECONDS = 0.7
-BUSY_SCRIPT = """
-local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end
-local deadline = now() + ARGV[1]
-while now() < deadline do end
-"""
 
 
 @pytest.fixture(scope="module")
 def shared():
-    with Cluster(arguments=["--lease-ms", "5000", "--threads", "1", "--balance-by-load", "no"]) as cluster:
+    with Cluster(arguments=["--lease-ms", "3000", "--threads", "1", "--balance-by-load", "no"]) as cluster:
         yield cluster
 
 
@@ -78,7 +73,10 @@ def test_the_wait_for_a_long_script_or_a_pause_counts(shared):
         assert second.pipeline([("SET", key, 1)] * 2) == ["OK"] * 2
         shared.until("the paused requests are counted", lambda: slow_requests(node) >= before + 2)
         before = slow_requests(node)
-        assert first.pipeline([("EVAL", BUSY_SCRIPT, 1, key, STALL_SECONDS), ("GET", key)]) == [None, b"1"]
+        first.send(("EVAL", "while true do end", 1, key), ("GET", key))
+        time.sleep(STALL_SECONDS)
+        shared.until("the script is killed", lambda: second("SCRIPT", "KILL") == "OK")
+        assert isinstance(first.read(), ErrorReply) and first.read() == b"1"
         shared.until("the script and the request behind it are counted", lambda: slow_requests(node) >= before + 2)
 
 
@@ -108,7 +106,7 @@ def test_the_history_has_stalls_errors_and_resources_and_outlasts_its_node(share
         assert client("SET", key_of(first), "x" * 100_000) == "OK"
         assert isinstance(client("LPUSH", key_of(first), "x"), ErrorReply)
         assert isinstance(client("EVAL", "return redis.error_reply('SECRET text')", 0), ErrorReply)
-        assert client("EVAL", BUSY_SCRIPT, 1, key_of(third), STALL_SECONDS) is None
+        assert client.pipeline([("CLIENT", "PAUSE", 1_000, "WRITE"), ("SET", "key", 1)]) == ["OK", "OK"]
 
     def is_complete(series):
         least = {
