@@ -74,7 +74,7 @@ def hot(options: argparse.Namespace) -> list[Series]:
 
 def is_primary(node: Node, name: bytes) -> bool:
     with Connection(node.door(CLUSTER_DOOR)) as connection:
-        return not isinstance(connection("EXISTS", name), ErrorReply)
+        return not isinstance(connection("PERSIST", name), ErrorReply)
 
 
 def milliseconds_of(connection: Connection, *command: object) -> float:

@@ -17,41 +17,47 @@ $connect = [
         $client->getConnection()->askSlotsMap();
         $each = fn ($run) => array_map($run, array_values(iterator_to_array($client)));
         return [
-            fn ($key) => $client->get($key),
-            fn () => array_merge(...$each(fn ($primary) => $primary->keys('*'))),
-            fn () => $each(fn ($primary) => (string) $primary->flushall()),
+            'get' => fn ($key) => $client->get($key),
+            'list' => fn () => array_merge(...$each(fn ($primary) => $primary->keys('*'))),
+            'flush' => fn () => $each(fn ($primary) => (string) $primary->flushall()),
         ];
     },
     'Predis sentinel' => function () use ($urls) {
         // After a write, a client also reads from the master.
         $new = fn () => new Predis\Client($urls, ['replication' => 'sentinel', 'service' => 'mymaster']);
         [$reader, $writer] = [$new(), $new()];
-        return [fn ($key) => $reader->get($key), fn () => $reader->keys('*'), fn () => [(string) $writer->flushall()]];
+        return [
+            'get' => fn ($key) => $reader->get($key),
+            'list' => fn () => $reader->keys('*'),
+            'flush' => fn () => [(string) $writer->flushall()],
+        ];
     },
     'phpredis cluster' => function () use ($addresses) {
-        $client = new RedisCluster(null, $addresses, 10, 10);
-        $client->setOption(RedisCluster::OPT_SLAVE_FAILOVER, RedisCluster::FAILOVER_DISTRIBUTE_SLAVES);
+        $client = new RedisCluster(null, $addresses, 3, 3);
+        $with = function ($failover) use ($client) {
+            $client->setOption(RedisCluster::OPT_SLAVE_FAILOVER, $failover);
+            return $client;
+        };
+        // While it distributes reads, phpredis also sends the commands for one primary to its replicas.
         return [
-            fn ($key) => $client->get($key),
-            fn () => $client->keys('*'),
-            fn () => array_map(fn ($primary) => $client->flushAll($primary), $client->_masters()),
+            'get' => fn ($key) => $with(RedisCluster::FAILOVER_DISTRIBUTE_SLAVES)->get($key),
+            'list' => fn () => $with(RedisCluster::FAILOVER_NONE)->keys('*'),
+            'flush' => fn () => array_map($with(RedisCluster::FAILOVER_NONE)->flushAll(...), $client->_masters()),
         ];
     },
 ];
 
-$client = null;
+// A long-running worker reads. The other operations have a new client, as a web request has.
+$worker = null;
 while (($line = fgets(STDIN)) !== false) {
     try {
-        [$get, $list, $flush] = $client ??= $connect[$name]();
         $reply = match (trim($line)) {
-            'read' => array_map($get, $keys),
-            'list' => $list(),
-            'flush' => $flush(),
+            'read' => array_map(($worker ??= $connect[$name]())['get'], $keys),
+            'list' => $connect[$name]()['list'](),
+            'flush' => $connect[$name]()['flush'](),
         };
     } catch (Exception $error) {
-        // An exception ends a PHP request, and the next one has a new client.
-        $client = null;
-        $reply = ['error' => (string) $error];
+        $reply = ['error' => $error->getMessage()];
     }
     echo json_encode($reply), "\n";
 }

@@ -60,8 +60,9 @@ async def coredis_cluster(ports: list[int], stack: contextlib.AsyncExitStack) ->
 
 async def coredis_sentinel(ports: list[int], stack: contextlib.AsyncExitStack) -> Client:
     import coredis
+    from coredis.connection import TCPLocation
 
-    sentinel = await stack.enter_async_context(coredis.Sentinel([(HOST, port) for port in ports]))
+    sentinel = await stack.enter_async_context(coredis.Sentinel([TCPLocation(HOST, port) for port in ports]))
     replica = await stack.enter_async_context(sentinel.replica_for("mymaster"))
     primary = await stack.enter_async_context(sentinel.primary_for("mymaster"))
     return replica.get, replica.keys, primary.flushall

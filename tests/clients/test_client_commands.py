@@ -57,7 +57,7 @@ def is_closed(connection):
 def key_of(connection, name):
     """A key that the node of a connection to the cluster port serves."""
     keys = (f"{name}{number}" for number in range(1_000))
-    return next(key for key in keys if not isinstance(connection("EXISTS", key), ErrorReply))
+    return next(key for key in keys if not isinstance(connection("PERSIST", key), ErrorReply))
 
 
 def until_marker(listener, marker):

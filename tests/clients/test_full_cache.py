@@ -112,7 +112,7 @@ def test_a_stalled_replica_does_not_stop_the_writes_of_its_primary():
     with cache([Shape(10)] * 3, "allkeys-lru", "--shards", "16") as cluster:
         primary = cluster.nodes[0]
         with Connection(primary.door(CLUSTER_DOOR)) as connection:
-            tags = [tag for tag in range(50) if connection("GET", f"{{{tag}}}") is None]
+            tags = [tag for tag in range(50) if connection("GETDEL", f"{{{tag}}}") is None]
         assert fill(primary, "key:", 20_000) == []
         cluster.nodes[1].signal(signal.SIGSTOP)
         with primary.connect(timeout=30) as connection:

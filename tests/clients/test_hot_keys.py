@@ -38,7 +38,7 @@ class Holder:
 def holder(empty):
     def is_primary(node):
         with Connection(node.door(CLUSTER_DOOR)) as connection:
-            return not isinstance(connection("EXISTS", Holder.key), ErrorReply)
+            return not isinstance(connection("PERSIST", Holder.key), ErrorReply)
 
     [other, _, primary] = sorted(empty.cluster.nodes, key=is_primary)
     with other.connect() as connection, primary.connect() as to_primary:

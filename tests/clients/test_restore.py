@@ -125,7 +125,7 @@ def test_a_backup_of_all_nodes_gives_the_newest_version_of_each_shard(here, rest
         there.pipeline([("DEL", *keys[:50]), *(("SET", key, "new") for key in keys[50:])])
         with Connection(cluster.nodes[0].door(CLUSTER_DOOR), PATIENCE) as own:
             assert own("SAVE") == "OK"
-            is_own = [not isinstance(own("GET", key), ErrorReply) for key in keys]
+            is_own = [not isinstance(own("GETEX", key), ErrorReply) for key in keys]
         shutil.copytree(cluster.nodes[0].data / "snapshots", backup, dirs_exist_ok=True)
     assert restore(backup).returncode == 0
     expected = [(None if number < 50 else b"new") if is_own[number] else b"old" for number in range(100)]

@@ -1,5 +1,6 @@
 """One address, one role: the replica port, and stock clients that read from replicas with and without it."""
 
+import concurrent.futures
 import contextlib
 import json
 import pathlib
@@ -31,7 +32,7 @@ PROGRAMS = {
     "phpredis cluster": PHP,
 }
 # These insist on a replica, so they need the port.
-NEED_THE_PORT = {"ioredis sentinel"}
+NEED_THE_PORT = {"ioredis sentinel", "node-redis sentinel"}
 READ_NO_REPLICAS = {"Predis cluster"}
 
 
@@ -234,6 +235,9 @@ def test_clients_read_from_replicas_and_reach_all_primaries_through_a_failover(h
             assert isinstance(application("flush"), list), application.name
             assert ask(cluster.running()[0].address, "DBSIZE") == 0, application.name
 
+        def until_it_reads(application):
+            cluster.until(f"{application.name} reads again", lambda: application("read") == keys)
+
         for application in applications:
             use(application)
 
@@ -241,8 +245,8 @@ def test_clients_read_from_replicas_and_reach_all_primaries_through_a_failover(h
         _, port = ask(cluster.nodes[0].door(SENTINEL_DOOR), "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
         [master] = [node for node in cluster.nodes if node.address[1] == int(port)]
         master.kill()
-        for application in applications:
-            cluster.until(f"{application.name} reads again", lambda it=application: it("read") == keys)
+        with concurrent.futures.ThreadPoolExecutor(len(applications)) as threads:
+            list(threads.map(until_it_reads, applications))
         cluster.until_settled(2)
         for application in applications:
             cluster.until(f"{application.name} finds all keys", lambda it=application: sorted(it("list")) == keys)
