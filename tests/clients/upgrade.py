@@ -177,7 +177,8 @@ def use_newer_features(cluster: Cluster, round_: str) -> None:
         assert [setting(each, "maxmemory-clients") for each in cluster.nodes] == [limit] * len(cluster.nodes)
         figures = request(node, "GET", "/api/v1/figures").json
         assert (len(figures["nodes"]), figures["missing"]) == (len(cluster.nodes), [])
-        for path in ("cluster", "history", "doctor", "hotkeys", "prefixes"):
+        assert request(node, "GET", "/api/v1/history").json["missing"] == []
+        for path in ("cluster", "doctor", "hotkeys", "prefixes"):
             assert request(node, "GET", f"/api/v1/{path}").status == 200
 
 
