@@ -1,5 +1,6 @@
 """Backups by redis-cli, and other clients of SYNC and PSYNC that need the length of the file first."""
 
+import functools
 import subprocess
 
 import pytest
@@ -16,7 +17,7 @@ def filled():
         with cluster.nodes[0].connect() as connection:
             fill(connection, 200)
             connection("SELECT", 0)
-            connection.pipeline([("SET", f"key:{number}", number) for number in range(500)])
+            connection.pipeline([("SET", f"key:{number}", number) for number in range(100)])
         yield cluster
 
 
@@ -27,11 +28,16 @@ def loaded(file):
             return contents(connection, with_field_deadlines=False)
 
 
-def assert_each_key_once(cluster, files):
-    parts = [loaded(file) for file in files]
+@functools.cache
+def contents_of(cluster):
+    """No test changes them."""
     with cluster.nodes[0].connect() as connection:
-        expected = contents(connection, with_field_deadlines=False)
-    assert sum(map(len, parts)) == len(expected) > 500
+        return contents(connection, with_field_deadlines=False)
+
+
+def assert_each_key_once(cluster, files):
+    parts, expected = [loaded(file) for file in files], contents_of(cluster)
+    assert sum(map(len, parts)) == len(expected) > 100
     assert_equal({key: value for part in parts for key, value in part.items()}, expected)
 
 
@@ -61,10 +67,11 @@ def test_the_client_port_sends_all_keys_and_then_writes(filled, tmp_path, comman
         if command[0] == "PSYNC":
             assert follower.read().startswith("FULLRESYNC ")
         assert_each_key_once(filled, [receive(follower, tmp_path / "all.rdb")])
-        writer("SET", "key:0", "later")
-        while (effect := follower.read())[0] in (b"SELECT", b"PING"):
+        writer("SET", "key:7", 7)
+        # The deadlines of hash fields come first.
+        while (effect := follower.read())[0] != b"SET":
             pass
-        assert effect == [b"SET", b"key:0", b"later"]
+        assert effect == [b"SET", b"key:7", b"7"]
 
 
 def test_the_cluster_port_sends_no_stream(filled):

@@ -94,7 +94,7 @@ def test_watches_and_waits_are_counted(shared, here):
 
 
 def test_traffic_and_flags_of_a_client(shared, here):
-    with shared.nodes[0].connect() as client:
+    with Connection(shared.nodes[0].door(CLUSTER_DOOR)) as client:
         number = client("CLIENT", "ID")
         client("PING")
         fields = described(here, "CLIENT", "LIST", "ID", number)
