@@ -15,7 +15,7 @@ use crate::{
 
 pub(super) const SLOT_STATS: Command = Command {
     name: "slot-stats",
-    syntax: "SLOTSRANGE (first:int last:int)|ORDERBY (metric [LIMIT count:int] [ASC|DESC])",
+    syntax: "SLOTSRANGE (first:int last:int)|ORDERBY (KEY-COUNT [LIMIT count:int] [ASC|DESC])",
     summary: "Returns the keys, CPU time and traffic of the slots that this node serves",
     group: Group::Cluster,
     since: "8.1.0",

@@ -8,7 +8,7 @@ use ringfort_protocol::{Args, glob};
 
 use self::describe::{document, inform};
 use super::{
-    Begin, Command, CommandError, Flags, Group, KeyFlags, Run, families, find, help, parse::is,
+    Begin, Command, CommandError, Find, Flags, Group, KeyFlags, Run, families, find, help, parse::is,
     session::SessionCx,
 };
 use crate::config::Renames;
@@ -220,8 +220,8 @@ fn keys_of(args: Args<'_>, renames: &Renames) -> Result<Vec<(usize, KeyFlags)>, 
         let flags =
             if spec.flags.has(KeyFlags::VARIABLE) { settled(command, args, spec.flags) } else { spec.flags };
         keys.extend(spec.indices(args).map(|index| (index, flags)));
-        // Keys behind an optional word may be missing. Other keys may not.
-        if keys.len() == before && matches!(spec.begin, Begin::Index(_)) {
+        // Keys behind an optional word may be missing, and so may a range that the arity does not require.
+        if keys.len() == before && matches!((spec.begin, spec.find), (Begin::Index(_), Find::Count { .. })) {
             if command.flags.has(Flags::NO_MANDATORY_KEYS) {
                 return Ok(Vec::new());
             }

@@ -75,10 +75,10 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
 
 pub(super) const GEOSEARCH: Command = Command {
     name: "geosearch",
-    syntax: "key [FROMMEMBER member|FROMLONLAT (longitude:double latitude:double)] (BYRADIUS radius:double \
-             (M|KM|FT|MI)|BYBOX width:double height:double (M|KM|FT|MI)|BYPOLYGON vertices:int \
-             (longitude:double latitude:double)...) [ASC|DESC] [COUNT count:int [ANY]] [WITHCOORD] \
-             [WITHDIST] [WITHHASH]",
+    syntax: "key ((FROMMEMBER member|FROMLONLAT (longitude:double latitude:double)) \
+             (BYRADIUS radius:double (M|KM|FT|MI)|BYBOX width:double height:double (M|KM|FT|MI))|\
+             BYPOLYGON vertices:int (longitude:double latitude:double)...) \
+             [ASC|DESC] [COUNT count:int [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     summary: "Finds members within a circle, a box or a polygon",
     since: "6.2.0",
     complexity: SEARCH_COMPLEXITY,
@@ -89,10 +89,11 @@ pub(super) const GEOSEARCH: Command = Command {
 
 pub(super) const GEOSEARCHSTORE: Command = Command {
     name: "geosearchstore",
-    syntax: "destination:key source:key#1 [FROMMEMBER member|FROMLONLAT (longitude:double \
-             latitude:double)] (BYRADIUS radius:double (M|KM|FT|MI)|BYBOX width:double height:double (M|KM|\
-             FT|MI)|BYPOLYGON vertices:int (longitude:double latitude:double)...) [ASC|DESC] [COUNT \
-             count:int [ANY]] [STOREDIST]",
+    syntax: "destination:key source:key#1 \
+             ((FROMMEMBER member|FROMLONLAT (longitude:double latitude:double)) \
+             (BYRADIUS radius:double (M|KM|FT|MI)|BYBOX width:double height:double (M|KM|FT|MI))|\
+             BYPOLYGON vertices:int (longitude:double latitude:double)...) \
+             [ASC|DESC] [COUNT count:int [ANY]] [STOREDIST]",
     summary: "Stores the members within a circle, a box or a polygon at another key",
     arity: -8,
     flags: Flags::WRITE.and(Flags::DENYOOM),
