@@ -21,7 +21,7 @@ use crate::{
 const PART_BYTES: usize = PROPOSAL_SIZE_LIMIT - 128;
 
 /// How long a change waits for other uploads.
-const TURN_LIMIT: Duration = Duration::from_secs(10);
+const TURN_LIMIT: Duration = Duration::from_secs(30);
 
 /// Pause between two looks at another upload.
 const TURN_PAUSE: Duration = Duration::from_millis(20);
@@ -45,8 +45,8 @@ impl Council {
             let bytes = Bytes(piece.into());
             let part = Part { by: self.node, based_on: outcome.version, is_first, is_last, bytes };
             outcome = match self.propose_entry(Change::Upload(part)).await {
-                // Without its last part, the change is certainly not made.
-                Err(ProposeError::OutcomeUnknown) if !is_last => return Err(ProposeError::NoLeader),
+                // Without its last part, the change is certainly not made, so the caller may try again.
+                Err(ProposeError::OutcomeUnknown) if !is_last => return Err(Refused::Stale.into()),
                 result => result?,
             };
         }

@@ -19,6 +19,9 @@ use crate::{
 /// How long a change is tried while others change users, too.
 const TRY_LIMIT: Duration = Duration::from_secs(10);
 
+/// A change is tried at least this often. With thousands of users on slow disks, one attempt may outlast [`TRY_LIMIT`].
+const MIN_ATTEMPTS: u32 = 3;
+
 /// Pause before this node looks again at what others have changed.
 const AGAIN: Duration = Duration::from_millis(5);
 
@@ -33,7 +36,9 @@ impl Control {
     pub(super) async fn edit_users(&self, edit: Edit, directives: Directives) -> Result<String, String> {
         let edit = Arc::new(edit);
         let until = Instant::now() + TRY_LIMIT;
+        let mut attempts = 0;
         loop {
+            attempts += 1;
             let topology = self.council.topology().load_full();
             let known = &topology.directives.0;
             let Edited { changes, deleted } = self.work_out(Arc::clone(&edit), known).await?;
@@ -58,7 +63,9 @@ impl Control {
                     return Ok(reply);
                 }
                 // Somebody else was faster, or this node has not heard yet of an earlier change.
-                Err(ProposeError::Refused(Refused::Stale)) if Instant::now() < until => {
+                Err(ProposeError::Refused(Refused::Stale))
+                    if attempts < MIN_ATTEMPTS || Instant::now() < until =>
+                {
                     tokio::time::sleep(AGAIN).await;
                 }
                 Err(ProposeError::OutcomeUnknown) => {
