@@ -50,7 +50,7 @@ fn look(args: &LoginArgs) -> Result<Cluster, String> {
     let login = args.resolve()?;
     let mut client = login.connect()?;
     let status = status(&mut client)?;
-    let alive = status.nodes.iter().filter(|node| node.state != "dead");
+    let alive = status.nodes.iter().filter(|node| !node.is_down());
     let nodes = alive.map(|node| {
         let report = match node.id == status.asked {
             true => client.report(),

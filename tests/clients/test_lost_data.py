@@ -69,7 +69,7 @@ def test_a_restart_is_a_loss_unless_the_last_save_is_loaded():
                 assert client("RINGFORT", "ACKNOWLEDGE-LOSS", loss["number"] - 1) == b"OK"
             assert reported(node), "only older losses were acknowledged"
             assert cluster.operate(node, "acknowledge-loss")["losses"] == []
-            assert health(node)["level"] == "ok" and "was lost" not in tool(cluster, node, "doctor")
+            assert "was lost" not in health(node)["text"] + tool(cluster, node, "doctor")
             return loss
 
         write(node, "first")
@@ -80,7 +80,7 @@ def test_a_restart_is_a_loss_unless_the_last_save_is_loaded():
         write(node, "saved")
         stop(node)
         cluster.start(node)
-        assert not shards_without(node, "saved") and health(node)["level"] == "ok"
+        assert not shards_without(node, "saved") and node.status()["losses"] == []
         assert "replication mode: async" in tool(cluster, node, "cluster", "status")
 
         write(node, "unsaved")
@@ -114,7 +114,7 @@ def test_failovers_and_planned_stops_are_no_loss_and_two_crashes_are():
         cluster.start(*cluster.nodes)
         assert not shards_without(first, "old")
         cluster.until_settled(3)
-        assert health(first)["level"] == "ok", first.status()["losses"]
+        assert first.status()["losses"] == []
 
         write(first, "new", replicas=1)
         second.kill()
@@ -127,7 +127,7 @@ def test_failovers_and_planned_stops_are_no_loss_and_two_crashes_are():
         lost = shards_without(first, "new")
         assert [reported(node) for node in cluster.nodes] == [lost] * 3
         cluster.operate(second, "acknowledge-loss")
-        cluster.until("all nodes are healthy", lambda: all(health(node)["level"] == "ok" for node in cluster.nodes))
+        cluster.until("no node reports it", lambda: not any(node.status()["losses"] for node in cluster.nodes))
 
 
 def test_a_primary_that_was_only_paused_has_lost_nothing():

@@ -184,7 +184,7 @@ pub(super) async fn doctor(call: Arc<Call>) -> Result<Answer, Failure> {
         let reports = reports.into_iter().map(|(source, report)| (source.id, Ok(report)));
         let mut reports: BTreeMap<_, _> =
             reports.chain(missing.into_iter().map(|node| (node.id, Err(node.error)))).collect();
-        let living = status.nodes.iter().filter(|node| node.state != "dead");
+        let living = status.nodes.iter().filter(|node| !node.is_down());
         let nodes = living
             .filter_map(|node| Some(Patient { node: node.clone(), report: reports.remove(&node.id)? }))
             .collect();

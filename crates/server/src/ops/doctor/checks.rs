@@ -200,9 +200,8 @@ fn unserved(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn silent(cluster: &Cluster) -> Option<Finding> {
-    let mut reachable = cluster.nodes.iter().filter(|patient| !patient.node.unreachable);
     let (node, error) =
-        reachable.find_map(|patient| Some((&patient.node, patient.report.as_ref().err()?)))?;
+        cluster.nodes.iter().find_map(|patient| Some((&patient.node, patient.report.as_ref().err()?)))?;
     finding(
         format!("{} did not return a health report: {error}", node.address),
         "The cluster considers this node alive, but none of its checks could run",

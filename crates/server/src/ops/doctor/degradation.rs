@@ -7,7 +7,7 @@ use crate::control::degradation::Cause;
 const LISTED: usize = 3;
 
 const OPEN_TCP: &str =
-    "nft list ruleset # on these machines: the bus port must be open for TCP in both directions";
+    "nft list ruleset # if the nodes are running: their bus ports must be open for TCP in both directions";
 
 /// One finding for each cause.
 pub(super) fn findings(cluster: &Cluster) -> impl Iterator<Item = Finding> {
@@ -27,7 +27,8 @@ fn advice(cause: Cause) -> (&'static str, &'static str) {
     match cause {
         Cause::Isolated => ("It can neither forward requests nor replicate its writes", OPEN_TCP),
         Cause::TcpUnreachable => (
-            "A node that a quorum of voters cannot reach is declared dead, even if its process runs",
+            "Either its process has ended, or the network blocks it. A node that a quorum of voters cannot reach is declared \
+             dead in both cases",
             OPEN_TCP,
         ),
         Cause::TcpRelayed => {
