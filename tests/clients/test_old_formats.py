@@ -12,7 +12,7 @@ import subprocess
 import pytest
 
 from console import request
-from nodes import PATIENCE, ROOT, Cluster, ErrorReply, Node, binary
+from nodes import PATIENCE, REPLICA_DOOR, ROOT, Cluster, ErrorReply, Node, binary
 
 # Where the nodes of `format-3-cluster` ran. No other test uses these loopback addresses.
 PLACES = [(f"127.77.0.{number}", 21500, ()) for number in (1, 2, 3)]
@@ -43,6 +43,17 @@ def test_a_lone_node_opens_its_directory_and_serves(format_):
                 if format_ == 1:
                     assert call("FCALL", "greet", 0) == b"hello"
             node.kill()
+
+
+def test_a_node_that_was_admitted_in_an_older_format_announces_its_replica_port():
+    with Cluster(0) as cluster:
+        node = cluster.new()
+        install(node, "format-6")
+        port = node.door(REPLICA_DOOR)[1]
+        node.arguments += ["--replica-port", str(port)]
+        cluster.start(node)
+        with node.connect() as call:
+            cluster.until("the map names the port", lambda: b":%d@" % port in call("CLUSTER", "NODES"))
 
 
 @contextlib.contextmanager
