@@ -141,6 +141,22 @@ def test_a_primary_that_was_only_paused_has_lost_nothing():
         assert first.status()["losses"] == []
 
 
+def test_a_replica_that_was_out_of_sync_is_a_loss():
+    with Cluster(arguments=["--shards", str(SHARDS), "--lease-ms", "1000"]) as cluster:
+        first, second, paused = cluster.nodes
+        write(first, "old", replicas=1)
+        paused.signal(signal.SIGSTOP)
+        cluster.until_dead(paused, first)
+        write(first, "new")
+        # In some shards, the paused node is the only other holder.
+        second.kill()
+        paused.signal(signal.SIGCONT)
+        cluster.until_dead(second, first)
+        (loss,) = first.status()["losses"]
+        assert f"out-of-sync replica on {paused.name}: writes since about " in loss["text"]
+        assert set(loss["shards"]) == shards_without(first, "new")
+
+
 @pytest.mark.parametrize("witness", ["client", "primary"])
 def test_writes_that_a_failover_discards_are_reported(witness):
     with Cluster(arguments=["--shards", str(SHARDS), "--lease-ms", "2000"]) as cluster:
