@@ -218,7 +218,7 @@ def come_back(cluster, names, *pods):
         pod.move()
         pod.run(cluster.executable)
     for pod in pods:
-        cluster.until(f"{pod.host_name} listens", lambda pod=pod: pod.connect())
+        cluster.until(f"{pod.host_name} listens", lambda pod=pod: pod.get(**pod.container["livenessProbe"]["httpGet"]))
     names.tell()
 
 
@@ -268,7 +268,9 @@ def served_throughout(pods):
 
 def test_pods_of_the_chart_are_replaced_in_turn_without_volumes(network, tmp_path):
     objects = render("cache", VALUES)
-    subprocess.run([binary(), "cert", tmp_path, "--hosts", "*.cache-nodes.default.svc"], check=True)
+    subprocess.run(
+        [binary(), "cert", tmp_path, "--hosts", "*.cache-nodes.default.svc"], check=True, capture_output=True
+    )
     files = {"tls.crt": "node.crt", "tls.key": "node.key", "ca.crt": "ca.crt"}
     secrets = {
         "cache": {key: base64.b64decode(value).decode() for key, value in objects["Secret", "cache"]["data"].items()},

@@ -6,52 +6,44 @@ KEYS = [f"key:{number}" for number in range(200)]
 SMALL = ("--shards", "16", "--lease-ms", "2000")
 
 
-def restart(cluster, port, hosts, joins):
-    """Kills all nodes. Starts the first ones at these hosts, each with the hosts in its entry of `joins`."""
-    for node in cluster.running():
-        node.kill()
-    for node, host, join in zip(cluster.nodes, hosts, joins, strict=False):
-        node.address = host, port
-        node.run(cluster.executable, "--join", ",".join(f"{seed}:{port}" for seed in join))
-    nodes = cluster.running()
-
-    def have_moved():
-        assert all(node.is_running() for node in nodes), cluster.picture()
-        alive = [{known["address"] for known in node.status()["nodes"] if known["state"] == "alive"} for node in nodes]
-        return alive == [{node.name for node in nodes}] * len(nodes)
-
-    def has_keys():
-        with nodes[0].connect(timeout=15) as client:
-            return client("EXISTS", *KEYS) == len(KEYS)
-
-    cluster.until("the nodes know each other's addresses", have_moved)
-    cluster.until("all keys are served", has_keys)
-
-
-def save(cluster):
-    cluster.until_settled(3)
-    with cluster.nodes[0].connect() as client:
-        assert client("SAVE") == "OK"
-
-
 def test_nodes_that_all_return_at_other_addresses_find_each_other():
     port, guard = free_port()
     first, second, third = ([f"127.0.{net}.{host}" for host in (1, 2, 3)] for net in (1, 2, 3))
     with guard, Cluster(3, lambda number: (first[number], port, ()), SMALL) as cluster:
-        with cluster.nodes[0].connect() as client:
-            assert client.pipeline([("SET", key, 1) for key in KEYS]) == ["OK"] * len(KEYS)
-        ids = {node["id"] for node in cluster.nodes[0].status()["nodes"]}
-        # New addresses, of which all nodes are told only one. Then each node takes the address of another.
-        for hosts, joins in [(second, [second[:1]] * 3), (second[1:] + second[:1], [second] * 3)]:
-            save(cluster)
-            restart(cluster, port, hosts, joins)
-        assert {node["id"] for node in cluster.nodes[0].status()["nodes"]} == ids
+        nodes = cluster.nodes
+        ids = {node: node.status()["asked"] for node in nodes}
 
-        # A majority is enough. With three copies, it has a snapshot of every shard.
-        with cluster.nodes[0].connect() as client:
-            assert client("CONFIG", "SET", "replicas", 2) == "OK"
-        save(cluster)
-        restart(cluster, port, third[:2], [third] * 2)
+        def move(moved, hosts, seeds):
+            for node, host in zip(moved, hosts, strict=True):
+                node.address = host, port
+                node.run(cluster.executable, "--join", ",".join(f"{seed}:{port}" for seed in seeds))
+            cluster.until("the nodes know each other's addresses", lambda: all(map(knows_addresses, cluster.running())))
+
+        def knows_addresses(node):
+            addresses = {known["id"]: known["address"] for known in node.status()["nodes"]}
+            return all(addresses[ids[other]] == other.name for other in cluster.running())
+
+        def check_keys_and_crash():
+            cluster.until_settled(3)
+            with nodes[0].connect() as client:
+                assert client("EXISTS", *KEYS) == len(KEYS)
+                assert client("SAVE") == "OK"
+            for node in nodes:
+                node.kill()
+
+        with nodes[0].connect() as client:
+            assert client.pipeline([("SET", key, 1) for key in KEYS]) == ["OK"] * len(KEYS)
+        check_keys_and_crash()
+        # One common address in --join is enough.
+        move(nodes, second, second[:1])
+        check_keys_and_crash()
+        # Each node takes the address of another.
+        move(nodes, second[1:] + second[:1], second)
+        check_keys_and_crash()
+        # A majority agrees without the last node.
+        move(nodes[:2], third[:2], third)
+        move(nodes[2:], third[2:], third)
+        check_keys_and_crash()
 
 
 class Plain(Node):
