@@ -379,6 +379,17 @@ impl Topology {
         (node.state == NodeState::Alive).then(|| node.info.member())
     }
 
+    /// Whether a node is dead and a living one has taken its address, as a pod without a volume does.
+    pub fn is_superseded(&self, node: &NodeId) -> bool {
+        let Some(dead) = self.nodes.get(node).filter(|node| node.state == NodeState::Dead) else {
+            return false;
+        };
+        let old = &dead.info.address;
+        let is_there =
+            |new: &Address| new.bus_port == old.bus_port && new.host.eq_ignore_ascii_case(&old.host);
+        self.nodes.values().any(|other| other.state == NodeState::Alive && is_there(&other.info.address))
+    }
+
     /// Whether this very incarnation is alive.
     #[inline]
     pub fn is_alive(&self, member: Member) -> bool {

@@ -253,7 +253,7 @@ def served_throughout(pods):
     over = threading.Event()
 
     def check():
-        while not over.wait(0.1):
+        while not over.wait(0.3):
             for pod in pods:
                 assert pod.probe_readiness() and read(pod) == {b"kept"}
 

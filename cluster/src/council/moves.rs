@@ -54,12 +54,15 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// The address of a member: that of its newest known incarnation.
-    pub(super) fn address_of(&self, topology: &Topology, peer: &Peer) -> Address {
+    /// The address of a member: that of its newest known incarnation. `None` if another node has taken it; each attempt
+    /// would cost that node a handshake.
+    pub(super) fn address_of(&self, topology: &Topology, peer: &Peer) -> Option<Address> {
         let agreed = || topology.nodes.get(&peer.node).map_or(&peer.address, |node| &node.info.address);
         match self.lock().get(&peer.node) {
-            Some((info, at)) if at.elapsed() < LIFETIME && is_ahead(info, topology) => info.address.clone(),
-            _ => agreed().clone(),
+            Some((info, at)) if at.elapsed() < LIFETIME && is_ahead(info, topology) => {
+                Some(info.address.clone())
+            }
+            _ => (!topology.is_superseded(&peer.node)).then(|| agreed().clone()),
         }
     }
 
@@ -120,7 +123,7 @@ impl Council {
     pub fn other_addresses(&self) -> Vec<Address> {
         let topology = self.topology().load_full();
         let others = topology.nodes.values().filter(|node| node.info.id != self.node);
-        others.map(|node| self.links.moves.address_of(&topology, &Peer::new(&node.info))).collect()
+        others.filter_map(|node| self.links.moves.address_of(&topology, &Peer::new(&node.info))).collect()
     }
 
     /// Returns the addresses that the node there has learned. A node of an older release rejects the request.

@@ -269,6 +269,8 @@ impl Links {
     /// Asks a member of the same cluster, at its newest known address.
     pub(super) async fn ask(&self, to: &Peer, request: Request, limit: Duration) -> Result<Answer, NoAnswer> {
         let address = self.moves.address_of(&self.published.topology.load(), to);
+        let address = address
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, "another node has its address"))?;
         self.ask_at(to.node, &address, request, limit).await
     }
 

@@ -102,7 +102,7 @@ impl Conductor {
         }
         self.note_deaths(&topology, now);
         let mut gone = self.dead_for(topology.settings.repair_after_ms, now);
-        gone.extend(self.dead_since.keys().filter(|id| is_superseded(&topology, id)));
+        gone.extend(self.dead_since.keys().filter(|id| topology.is_superseded(id)));
         if let Err(error) = self.council.reconcile(&gone).await {
             tracing::debug!(%error, "could not update the Raft membership to match the topology");
         }
@@ -230,14 +230,4 @@ impl Conductor {
         }
         steps
     }
-}
-
-/// Whether a living node has taken the address of a dead one, as a pod without a volume does. The dead node is not expected
-/// back then.
-fn is_superseded(topology: &Topology, dead: &NodeId) -> bool {
-    let old = &topology.nodes[dead].info.address;
-    let alive = topology.nodes.values().filter(|node| node.state == NodeState::Alive);
-    alive
-        .map(|node| &node.info.address)
-        .any(|new| new.bus_port == old.bus_port && new.host.eq_ignore_ascii_case(&old.host))
 }
