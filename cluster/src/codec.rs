@@ -16,7 +16,7 @@
 //! | 5 | the [replication mode](crate::durability), and the state of failovers in `sync` mode |
 //! | 6 | the release at commit 9a3e34c: shards that are [pinned](crate::load) because of their load |
 //! | 7 | no new record; nodes send each other [requests for several shards at once](BATCHES) |
-//! | 8 | [uploads](crate::upload), introductions of moved nodes, replica ports, removals in two steps, and a record of lost data |
+//! | 8 | [uploads](crate::upload), introductions of moved nodes, replica ports, removals in two steps, a record of lost data, and sampled latency tracking |
 
 use std::cell::Cell;
 
@@ -46,6 +46,9 @@ pub const UPLOADS: u8 = 8;
 
 /// The first format in which a drained node keeps its vote until its removal starts.
 pub const REMOVALS: u8 = 8;
+
+/// The first format whose nodes accept `latency-tracking sampled`.
+pub const SAMPLED_TRACKING: u8 = 8;
 
 /// The first format.
 pub const FIRST: u8 = 1;

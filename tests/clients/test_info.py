@@ -181,3 +181,12 @@ def test_a_script_unpacks_as_many_values_as_in_redis(here):
     script = "local t = {} for i = 1, ARGV[1] do t[i] = i end return redis.call('lpush', KEYS[1], unpack(t))"
     assert here("EVAL", script, 1, "list", 7_999) == 7_999
     assert isinstance(here("EVAL", script, 1, "list", 8_000), ErrorReply)
+
+
+def test_latency_histograms_are_filled_by_default(shared, here):
+    def is_counted():
+        here("ECHO", "latency")
+        return here("LATENCY", "HISTOGRAM", "echo")[:1] == [b"echo"]
+
+    shared.until("ECHO is in the histogram", is_counted)
+    assert "latency_percentiles_usec_echo" in info(here, "latencystats")

@@ -175,7 +175,7 @@ mod tests {
     fn counters_are_reset() {
         let node = node();
         node.stats.errors.add(3);
-        node.latency.count([("get", 1)].into_iter());
+        node.latency.count([("get", 1, 1)].into_iter());
         node.tallies.join(2).call(1, 5);
         node.tallies.note_error(b"-ERR no\r\n");
         Asker::new(&node, PortKind::Client).run("CONFIG RESETSTAT");

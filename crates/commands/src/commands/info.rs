@@ -35,7 +35,7 @@ use crate::{
     pubsub,
     scripting::heap_bytes,
     store::Role,
-    telemetry::commandlog::Kind,
+    telemetry::{commandlog::Kind, latency::Tracking},
 };
 
 pub(super) const COMMANDS: &[Command] = &[INFO];
@@ -515,7 +515,7 @@ fn errors(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
 /// For each command: percentiles of its run time in microseconds.
 fn latency(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
     let settings = cx.node.config.load();
-    if !settings.latency_tracking {
+    if settings.latency_tracking == Tracking::No {
         return Ok(());
     }
     for (name, histogram) in cx.node.latency.histograms().iter() {
@@ -637,7 +637,8 @@ mod tests {
     fn percentiles_are_told_on_demand_while_commands_are_tracked() {
         let node = node();
         let mut asker = Asker::new(&node, PortKind::Client);
-        node.latency.count([("get", 3_000), ("get", 5_000), ("config|get", 9)].into_iter());
+        node.latency.count([("get", 3_000, 1), ("get", 5_000, 1), ("config|get", 9, 1)].into_iter());
+        node.config.change(&[("latency-tracking", "no")]).unwrap();
         assert_eq!(asker.run("INFO latencystats"), "$16 # Latencystats  ");
         node.config.change(&[("latency-tracking", "yes")]).unwrap();
         assert!(

@@ -336,7 +336,7 @@ mod tests {
             ("config|get", 1),
             ("config|set", 1),
         ];
-        node.latency.count(counted.into_iter());
+        node.latency.count(counted.into_iter().map(|(name, nanos)| (name, nanos, 1)));
         let get = "$3 get *4 $5 calls :4 $14 histogram_usec *6 :1 :1 :4 :3 :65 :4 ";
         let set = "$10 config|set *4 $5 calls :1 $14 histogram_usec *2 :1 :1 ";
         assert_eq!(asker.run("LATENCY HISTOGRAM GET nosuch"), format!("*2 {get}"));

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use ringfort_cluster::{
-    Change, Directives, DurabilityEdit, Member, ProposeError, Refused, Settings, Topology, Version,
+    Change, Directives, DurabilityEdit, Member, ProposeError, Refused, Settings, Topology, Version, codec,
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -13,7 +13,10 @@ use super::{
     Control,
     transport::{Ask, Told},
 };
-use crate::{acl::Edit, commands::access, node::Node, runtime::tasks, store::slot_rules::InTheWay};
+use crate::{
+    acl::Edit, commands::access, node::Node, runtime::tasks, store::slot_rules::InTheWay,
+    telemetry::latency::Tracking,
+};
 
 /// How long nodes may take to apply what was decided. One that does not answer is declared dead long before.
 const APPLY_LIMIT: Duration = Duration::from_secs(10);
@@ -71,6 +74,11 @@ impl Control {
     pub(super) async fn set_directives(&self, directives: Directives) -> Result<String, String> {
         if directives.0.contains_key("requirepass") && !self.node.users.default_user().follows_setting {
             return self.edit_users(Edit::FollowSetting, directives).await.map(|_| "OK".into());
+        }
+        let is_sampled =
+            directives.0.get("latency-tracking").is_some_and(|value| value == Tracking::Sampled.name());
+        if is_sampled && !self.node.topology.load().supports(codec::SAMPLED_TRACKING) {
+            return Err("latency-tracking can be set to sampled once all nodes are upgraded".into());
         }
         let version = self.decide(Change::SetDirectives(directives)).await?;
         self.applied_everywhere(version).await?;

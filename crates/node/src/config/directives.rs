@@ -12,7 +12,7 @@ use super::{
     SavePoints, Settings, durability, maxmemory,
     value::{
         Why, admin_auth, allowed, demand, format, integer, level, percentile, percentiles, permissions,
-        policy, size, user_field, word, yes_or_no,
+        policy, size, tracking, user_field, word, yes_or_no,
     },
 };
 use crate::{pubsub::Classes, store::objects::stream, tls};
@@ -666,7 +666,17 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("commandlog-reply-larger-than", integer, commandlog_reply_larger_than, -1..=ANY),
     number!("commandlog-large-reply-max-len", integer, commandlog_large_reply_max_len, 0..=MOST_LOGGED),
     number!("latency-monitor-threshold", integer, latency_monitor_threshold, 0..=ANY),
-    flag!("latency-tracking", latency_tracking),
+    Directive {
+        name: "latency-tracking",
+        aliases: &[],
+        when: When::Running,
+        scope: Scope::Cluster,
+        print: |settings| settings.latency_tracking.name().into(),
+        parse: |settings, text| {
+            settings.latency_tracking = tracking(text)?;
+            Ok(())
+        },
+    },
     Directive {
         name: "latency-tracking-info-percentiles",
         aliases: &[],

@@ -56,7 +56,7 @@ use crate::{
     pubsub::Classes,
     runtime::lock::lock,
     store::Policy,
-    telemetry::commandlog::Kind,
+    telemetry::{commandlog::Kind, latency::Tracking},
     tls,
 };
 
@@ -147,8 +147,8 @@ pub struct Settings {
     pub commandlog_large_reply_max_len: usize,
     /// Milliseconds from which on LATENCY records an event that held an event loop up; 0: it records none.
     pub latency_monitor_threshold: u64,
-    /// Whether the time of each command is measured. That costs an exact look at the clock for each.
-    pub latency_tracking: bool,
+    /// Which commands are timed for the latency histograms.
+    pub latency_tracking: Tracking,
     /// The percentiles of these times that INFO shows.
     pub latency_tracking_info_percentiles: Vec<f64>,
     /// Which changes of keys are published as messages.
@@ -338,7 +338,7 @@ impl Default for Settings {
             commandlog_reply_larger_than: 1 << 20,
             commandlog_large_reply_max_len: 128,
             latency_monitor_threshold: 0,
-            latency_tracking: false,
+            latency_tracking: Tracking::Sampled,
             latency_tracking_info_percentiles: vec![50.0, 99.0, 99.9],
             protocol: ringfort_protocol::Limits::default(),
             limits: Arc::default(),
@@ -723,11 +723,8 @@ impl Settings {
         }
     }
 
-    /// The least time in nanoseconds from which on the settings ask for a command's time; `None` if they never do.
+    /// The least time in nanoseconds from which on the logs of slow commands ask for a command's time; `None` if they never do.
     pub fn timed_from(&self) -> Option<u64> {
-        if self.latency_tracking {
-            return Some(0);
-        }
         let slow = u64::try_from(self.commandlog_execution_slower_than).ok();
         let slow = slow.map(|micros| micros.saturating_mul(1_000));
         let spike = Some(self.latency_monitor_threshold).filter(|millis| *millis > 0);
@@ -969,7 +966,6 @@ mod tests {
         assert_eq!(timed_from(&[("latency-monitor-threshold", "2")]), Some(2_000_000));
         assert_eq!(timed_from(&[("slowlog-log-slower-than", "-1")]), Some(2_000_000));
         assert_eq!(timed_from(&[("latency-monitor-threshold", "0")]), None);
-        assert_eq!(timed_from(&[("latency-tracking", "yes")]), Some(0));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use ringfort_protocol::number;
 use crate::{
     log::{Format, Level},
     store::Policy,
+    telemetry::latency::Tracking,
     tls::{Demand, UserField},
 };
 
@@ -256,6 +257,14 @@ pub(super) fn replica_reads(text: &str) -> Result<ReplicaReads, Why> {
 }
 
 /// Whether clients must show a certificate, or nodes encrypt what they send each other.
+/// Refuses other words with the message of Redis, which lacks `sampled`.
+pub(super) fn tracking(text: &str) -> Result<Tracking, Why> {
+    if text.eq_ignore_ascii_case(Tracking::Sampled.name()) {
+        return Ok(Tracking::Sampled);
+    }
+    yes_or_no(text).map(|yes| if yes { Tracking::Yes } else { Tracking::No })
+}
+
 pub(super) fn demand(text: &str) -> Result<Demand, Why> {
     one_of(text, Demand::ALL, Demand::name)
 }

@@ -21,6 +21,28 @@ pub const HISTORY: usize = 160;
 const LONGEST: u64 = 1_000_000_000;
 const DIGITS: u8 = 2;
 
+/// Which commands are timed for the histograms: the values of `latency-tracking`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tracking {
+    /// None.
+    No,
+    /// A [sample](super::sampler::TurnSampler), so the counts of a busy node are estimates.
+    Sampled,
+    /// All, at the cost of reading the exact clock for each.
+    Yes,
+}
+
+impl Tracking {
+    /// Its name in the setting.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::No => "no",
+            Self::Sampled => "sampled",
+            Self::Yes => "yes",
+        }
+    }
+}
+
 /// Work that may take long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -99,11 +121,14 @@ impl Latency {
         !spikes.samples.is_empty()
     }
 
-    /// Counts commands, by their full names, with how many nanoseconds each took.
-    pub fn count(&self, commands: impl Iterator<Item = (&'static str, u64)>) {
+    /// Counts commands: the full name, the nanoseconds that it took, and the number of calls that it stands for.
+    pub fn count(&self, commands: impl Iterator<Item = (&'static str, u64, u32)>) {
         let mut histograms = lock(&self.histograms);
-        for (name, nanos) in commands {
-            histograms.entry(name).or_insert_with(empty).saturating_record(nanos.clamp(1, LONGEST));
+        for (name, nanos, calls) in commands {
+            histograms
+                .entry(name)
+                .or_insert_with(empty)
+                .saturating_record_n(nanos.clamp(1, LONGEST), calls.into());
         }
     }
 
@@ -146,7 +171,7 @@ mod tests {
     #[test]
     fn what_takes_longer_than_can_be_told_counts_as_the_longest() {
         let latency = Latency::default();
-        latency.count([("get", 0), ("get", 3_000), ("set", 5 * LONGEST)].into_iter());
+        latency.count([("get", 0, 1), ("get", 3_000, 1), ("set", 5 * LONGEST, 1)].into_iter());
         let histograms = latency.histograms();
         assert_eq!(histograms.keys().collect::<Vec<_>>(), [&"get", &"set"]);
         assert_eq!((histograms["get"].len(), histograms["get"].max()), (2, 3_007));

@@ -1,4 +1,4 @@
-//! Chooses the commands of an event loop whose [load](super::load) is measured.
+//! Chooses the commands of an event loop whose [load](super::load) or [latency](super::latency) is measured.
 
 use std::mem;
 
@@ -9,6 +9,9 @@ const SHORTEST_INTERVAL: u32 = 32;
 
 /// A busy loop takes about this many samples between two calls of [`Sampler::adapt`].
 const SAMPLES_PER_TICK: u32 = 400;
+
+/// A busy loop times about this many commands between two calls of [`TurnSampler::adapt`].
+const TIMED_PER_TICK: u32 = 64;
 
 /// Draws commands at random intervals, so that no pattern of a client hides from it.
 #[derive(Debug)]
@@ -61,9 +64,60 @@ impl Sampler {
     }
 }
 
+/// Draws the turns whose commands are timed by the exact clock: all turns of a loop with little load.
+#[derive(Debug)]
+pub struct TurnSampler {
+    /// One turn in this many is timed.
+    interval: u32,
+    /// The commands since [`TurnSampler::adapt`].
+    commands: u32,
+    dice: Dice,
+}
+
+impl TurnSampler {
+    /// A sampler for a loop with little load.
+    pub fn new(seed: u64) -> Self {
+        Self { interval: 1, commands: 0, dice: Dice::new(seed) }
+    }
+
+    /// Counts a command.
+    #[inline]
+    pub fn count(&mut self) {
+        self.commands = self.commands.wrapping_add(1);
+    }
+
+    /// If this turn is to be timed, returns how many turns it stands for.
+    #[inline]
+    pub fn draw(&mut self) -> Option<u32> {
+        self.dice.roll().is_multiple_of(self.interval.into()).then_some(self.interval)
+    }
+
+    /// Adapts the interval to the rate of commands. Call it ten times a second.
+    pub fn adapt(&mut self) {
+        self.interval = (mem::take(&mut self.commands) / TIMED_PER_TICK).max(1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_turns_of_a_quiet_loop_are_timed_and_few_of_a_busy_one() {
+        let mut sampler = TurnSampler::new(1);
+        let mut tick = |turns: u32| {
+            let turn = |_| {
+                sampler.count();
+                sampler.draw()
+            };
+            let weights: Vec<u32> = (0..turns).filter_map(turn).collect();
+            sampler.adapt();
+            (weights.len(), weights.iter().sum::<u32>())
+        };
+        assert_eq!([tick(100), tick(100_000)], [(100, 100), (100_000, 100_000)]);
+        let (timed, turns) = (0..100).map(|_| tick(100_000)).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
+        assert!((6_000..6_800).contains(&timed) && (9_400_000..10_600_000).contains(&turns));
+    }
 
     #[test]
     fn weights_add_up_to_the_commands_and_a_busy_loop_takes_few_samples() {

@@ -11,8 +11,8 @@ use crate::{
     store::Lookups,
     telemetry::{
         commandlog::{Entry, Kind},
-        latency::Event,
-        sampler::Sampler,
+        latency::{Event, Tracking},
+        sampler::{Sampler, TurnSampler},
         stopwatch::Stopwatch,
         tally::Tally,
     },
@@ -26,6 +26,9 @@ pub(super) struct Meter {
     pub(super) stopwatch: Stopwatch,
     pub(super) tally: Tally,
     pub(super) sampler: Sampler,
+    pub(super) turn_sampler: TurnSampler,
+    /// How many calls each command of this turn stands for in the histograms; `None` if the turn is not tracked.
+    tracking_weight: Option<u32>,
     /// Hits and misses since [`Router::publish_stats`].
     pub(super) lookups: Lookups,
     /// Whether a client runs `MONITOR`, so that every command is measured.
@@ -44,8 +47,8 @@ pub(super) struct Meter {
     /// Reads from copies of hot keys and from replicas since [`Router::publish_stats`].
     pub(super) copy_reads: u64,
     pub(super) replica_reads: u64,
-    /// Commands since [`Router::publish_stats`], each with its duration in nanoseconds.
-    tracked: Vec<(&'static str, u64)>,
+    /// Commands since [`Router::publish_stats`], each with its duration in nanoseconds and its weight.
+    tracked: Vec<(&'static str, u64, u32)>,
     /// When the input that is being run has arrived.
     arrival: u64,
     /// The requests whose replies leave at the end of this turn: their arrival time, and how many share it.
@@ -71,6 +74,8 @@ impl Meter {
             copy_reads: 0,
             replica_reads: 0,
             sampler: Sampler::new(seed),
+            turn_sampler: TurnSampler::new(!seed),
+            tracking_weight: None,
             tracked: Vec::new(),
             arrival: 0,
             answered: Vec::new(),
@@ -79,7 +84,7 @@ impl Meter {
     }
 
     #[cfg(test)]
-    pub(super) fn tracked(&self) -> &[(&'static str, u64)] {
+    pub(super) fn tracked(&self) -> &[(&'static str, u64, u32)] {
         &self.tracked
     }
 }
@@ -100,6 +105,7 @@ impl Router {
     /// Ends the measurement of a command. Returns its duration in nanoseconds if that is to be recorded.
     #[inline]
     pub fn lap(&mut self) -> Option<u64> {
+        self.meter.turn_sampler.count();
         self.meter.stopwatch.lap(&*self.node.clock)
     }
 
@@ -167,7 +173,13 @@ impl Router {
     /// Restarts the stopwatch with the threshold that the settings and `MONITOR` need.
     pub fn restart_stopwatch(&mut self) {
         self.meter.is_monitored = self.node.clients.are_watched();
-        let threshold = if self.meter.is_monitored { Some(0) } else { self.settings.timed_from() };
+        self.meter.tracking_weight = match self.settings.latency_tracking {
+            Tracking::No => None,
+            Tracking::Sampled => self.meter.turn_sampler.draw(),
+            Tracking::Yes => Some(1),
+        };
+        let times_all = self.meter.is_monitored || self.meter.tracking_weight.is_some();
+        let threshold = if times_all { Some(0) } else { self.settings.timed_from() };
         self.meter.stopwatch = Stopwatch::start(threshold, &*self.node.clock);
     }
 
@@ -175,8 +187,8 @@ impl Router {
     pub fn note_time(&mut self, command: &'static Command, nanos: u64) {
         let is_fast = command.flags.has(Flags::FAST);
         self.note_spike(if is_fast { Event::FastCommand } else { Event::Command }, nanos);
-        if self.settings.latency_tracking {
-            self.meter.tracked.push((full_name(command), nanos));
+        if let Some(weight) = self.meter.tracking_weight {
+            self.meter.tracked.push((full_name(command), nanos, weight));
             if self.meter.tracked.len() >= TRACKED_LIMIT {
                 self.publish_stats();
             }

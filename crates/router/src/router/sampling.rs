@@ -101,6 +101,7 @@ impl Router {
     /// Adapts the rate of samples, and ends the node's window of rates if it is due.
     pub(super) fn advance_load(&mut self) {
         self.meter.sampler.adapt();
+        self.meter.turn_sampler.adapt();
         if self.index == 0 {
             self.node.load.advance(self.now.boot);
             self.node.load.tracker.stop_if_due(self.now.boot);

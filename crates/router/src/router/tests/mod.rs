@@ -420,7 +420,7 @@ fn how_long_a_command_takes_is_told_where_it_runs() {
         let entries = router.node.commandlog.of(Kind::Slow).newest(9).into_iter().rev();
         let words = |args: Vec<Vec<u8>>| String::from_utf8(args.join(&b' ')).unwrap();
         let entries: Vec<_> = entries.map(|entry| (words(entry.args), entry.peer, entry.name)).collect();
-        (entries, router.meter.tracked().iter().map(|(name, _)| *name).collect::<Vec<_>>())
+        (entries, router.meter.tracked().iter().map(|(name, ..)| *name).collect::<Vec<_>>())
     };
     let client = |command: String| (command, "127.0.0.1:1".to_owned(), String::new());
     let commands = vec![client(format!("append {here} v")), client("dbsize".into())];

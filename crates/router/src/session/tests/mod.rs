@@ -224,8 +224,10 @@ fn commands_stand_out_by_their_bytes_and_by_those_of_their_replies() {
 #[test]
 fn commands_are_tracked_and_watched_as_the_settings_say() {
     let node = Arc::new(testing::node());
+    node.config.change(&[("latency-tracking", "no")]).unwrap();
     let mut bench = Bench::new(&node);
     bench.receive("GET a\r\nCONFIG GET hz\r\n");
+    bench.router.publish_stats();
     assert!(node.latency.histograms().is_empty());
     node.config.change(&[("latency-tracking", "yes")]).unwrap();
     bench.router.begin_turn();
