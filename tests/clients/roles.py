@@ -55,7 +55,13 @@ async def coredis_cluster(ports: list[int], stack: contextlib.AsyncExitStack) ->
 
     client = coredis.RedisCluster(startup_nodes=[TCPLocation(HOST, port) for port in ports], read_from_replicas=True)
     await stack.enter_async_context(client)
-    return client.get, client.keys, client.flushall
+
+    async def list_keys() -> Any:
+        # coredis does not reload its map when a command for all primaries meets a dead node.
+        await client.connection_pool.cluster_layout.initialize()
+        return await client.keys()
+
+    return client.get, list_keys, client.flushall
 
 
 async def coredis_sentinel(ports: list[int], stack: contextlib.AsyncExitStack) -> Client:
