@@ -326,6 +326,7 @@ fn a_long_pipeline_of_quick_commands_rests_before_the_coarse_clock_ticks() {
     }
 
     let node = Arc::new(Node { clock: Arc::new(BetweenTicks(0.into())), ..testing::node() });
+    node.config.change(&[("latency-tracking", "no")]).unwrap();
     let mut bench = Bench::new(&node);
     assert_eq!(bench.pipe(&["SET k v"; 32]), (0, "+OK ".repeat(32)));
     // The fourth reading ends the slice, or an earlier one if a sampled command has read the clock as well.
