@@ -150,7 +150,7 @@ def test_the_replica_port_reads_its_copies_and_forwards_the_rest(opened, keys):
 def test_the_replica_port_refuses_writes(opened, keys):
     fill(opened, keys)
     with Connection(opened.nodes[0].door(REPLICA_DOOR)) as connection:
-        refused = connection.pipeline([*(["SET", key, "new"] for key in keys), ["FLUSHALL"]])
+        refused = connection.pipeline([*(["SET", key, "new"] for key in keys), ["FLUSHALL"], ["FUNCTION", "FLUSH"]])
         assert {str(reply).split()[0] for reply in refused} == {"READONLY"}
         assert str(connection.pipeline([["MULTI"], ["DEL", keys[0]], ["EXEC"]])[-1]).startswith("EXECABORT")
         assert connection("READONLY") == "OK"
@@ -186,10 +186,21 @@ def test_only_nodes_without_the_port_have_two_roles(keys):
             groups = [pairs(group) for group in ask(door, "CLUSTER", "SHARDS")]
             own = [group[b"slots"] for group in groups if door[1] in (pairs(it)[b"port"] for it in group[b"nodes"])]
             slots = {slot for ends in own for first, last in pairs(ends).items() for slot in range(first, last + 1)}
+            script = "return redis.call('GET', KEYS[1])"
+            for mode, read in [
+                ("READWRITE", ["GET"]),
+                ("READWRITE", ["EVAL", script, 1]),
+                ("READONLY", ["EVAL_RO", script, 1]),
+            ]:
+                with Connection(door) as connection:
+                    assert connection(mode) == "OK"
+                    for key, reply in zip(keys, connection.pipeline([[*read, key] for key in keys]), strict=True):
+                        is_named = key_slot(key.encode()) in slots
+                        assert reply == key.encode() if is_named else str(reply).startswith("MOVED "), (key, reply)
             with Connection(door) as connection:
-                for key, reply in zip(keys, connection.pipeline([["GET", key] for key in keys]), strict=True):
-                    is_named = key_slot(key.encode()) in slots
-                    assert reply == key.encode() if is_named else str(reply).startswith("MOVED "), (key, reply)
+                assert connection("READONLY") == "OK"
+                for key in [key for key in keys if key_slot(key.encode()) in slots][:10]:
+                    assert connection("XREAD", "BLOCK", 1, "STREAMS", f"{{{key}}}stream", "$") is None
         assert replica_reads(cluster.nodes) == 0
 
 

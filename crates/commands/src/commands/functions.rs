@@ -24,16 +24,16 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     complexity: "Depends on subcommand.",
     arity: -2,
     subcommands: &[
-        SUB.about("delete", "7.0.0", 3, About::DeleteLibrary, "Removes a library").taking("library"),
+        EDIT.about("delete", "7.0.0", 3, About::DeleteLibrary, "Removes a library").taking("library"),
         SUB.about("dump", "7.0.0", 2, About::DumpLibraries, "Returns all libraries as one payload"),
-        SUB.about("flush", "7.0.0", -2, About::FlushLibraries, "Removes all libraries")
+        EDIT.about("flush", "7.0.0", -2, About::FlushLibraries, "Removes all libraries")
             .taking("[ASYNC|SYNC]"),
         SUB.about("kill", "7.0.0", 2, About::Kill, "Kills the running function"),
         SUB.about("list", "7.0.0", -2, About::ListLibraries, "Lists the libraries")
             .taking("[LIBRARYNAME library-pattern] [WITHCODE]"),
-        SUB.about("load", "7.0.0", -3, About::LoadLibrary, "Adds a library, on all nodes")
+        EDIT.about("load", "7.0.0", -3, About::LoadLibrary, "Adds a library, on all nodes")
             .taking("[REPLACE] code"),
-        SUB.about(
+        EDIT.about(
             "restore",
             "7.0.0",
             -3,
@@ -55,6 +55,9 @@ const SUB: Command = Command {
     complexity: "O(N) with N being the number of functions.",
     ..Command::BASE
 };
+
+/// The subcommands that change libraries.
+const EDIT: Command = Command { flags: Flags::NOSCRIPT.and(Flags::WRITE), ..SUB };
 
 /// `libraries.get`: the libraries of a node.
 pub static GET: Command = Command {

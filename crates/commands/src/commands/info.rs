@@ -460,7 +460,7 @@ fn replication(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result
     // Tools expect a line for each counted replica. The replicas of shards are spread over all nodes, so these lines name no
     // address. A Redis Sentinel would also reconfigure a server that it finds here.
     for number in replicas.len()..reachable {
-        write!(out, "slave{number}:ip=0.0.0.0,port=0,state=online,offset={longest},lag=0\r\n")?;
+        write!(out, "slave{number}:ip=0.0.0.{number},port=0,state=online,offset={longest},lag=0\r\n")?;
     }
     lines!(out,
         "master_failover_state": "no-failover",

@@ -5,7 +5,7 @@ use ringfort_protocol::Args;
 use super::Session;
 use crate::{
     clients::PortKind,
-    commands::{Command, CommandError, Flags, Spread},
+    commands::{Command, CommandError, Flags, Run, Spread},
     router::{Request, Router},
     store::Key,
 };
@@ -28,11 +28,20 @@ impl Session {
 
     /// Whether a read on the cluster port is forwarded instead of redirected, because the map names this port as a replica of
     /// its slot. A client that also knows the port as a primary sends no READONLY, and would come back after each `MOVED`.
+    /// Clients also send scripts and blocking reads to replicas, and those run only on the primary, even after READONLY.
     #[inline]
     pub(super) fn relays_read(&self, request: &Request<'_>, keys: &[Key<'_>], router: &Router) -> bool {
         let (command, client) = (request.command, &self.client);
+        if client.door != PortKind::Cluster {
+            return false;
+        }
         let is_read = command.flags.has(Flags::READONLY) && command.spread != Spread::Cursor;
-        if client.door != PortKind::Cluster || client.readonly || !is_read {
+        let is_forwarded = match command.run {
+            Run::Script(_) => true,
+            Run::Blocking(_) => is_read,
+            _ => is_read && !client.readonly,
+        };
+        if !is_forwarded {
             return false;
         }
         let (node, topology) = (router.node(), router.topology());
