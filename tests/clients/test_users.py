@@ -1,13 +1,14 @@
 """Users of the whole cluster: what ACL changes on one node counts on all, for clients that are there, too."""
 
 import contextlib
+import signal
 import threading
 import time
 
 import pytest
 import redis
 
-from nodes import PATIENCE, ErrorReply, Node, binary, free_port
+from nodes import PATIENCE, Cluster, ErrorReply, Node, binary, free_port
 
 KEYS = [f"a:{number}" for number in range(20)]
 
@@ -143,3 +144,26 @@ def test_users_come_from_files_until_the_cluster_has_its_own(tmp_path):
             raise AssertionError(names(node))
         finally:
             node.close()
+
+
+def test_a_restarted_node_runs_no_command_of_a_login_that_was_revoked_meanwhile():
+    with Cluster(arguments=("--lease-ms", "3000", "--shards", "16")) as cluster:
+        *others, away = cluster.nodes
+        with others[0].connect() as admin:
+            assert admin("ACL", "SETUSER", "ann", "on", ">old", "~*", "+@all") == "OK"
+            away.signal(signal.SIGTERM)
+            away.wait()
+            assert admin("ACL", "SETUSER", "ann", "resetpass", ">new") == "OK"
+        for node in others:
+            node.signal(signal.SIGSTOP)
+        cluster.start(away)
+        with away.connect(PATIENCE) as ann:
+            assert ann("AUTH", "ann", "old") == "OK"
+            ann.send(*(("SET", key, "late") for key in KEYS))
+            with away.connect() as admin:
+                cluster.until("the writes have arrived", lambda: b"cmd=set" in admin("CLIENT", "LIST"))
+            for node in others:
+                node.signal(signal.SIGCONT)
+            cluster.until_settled(3)
+        with away.connect() as admin:
+            assert admin("EXISTS", *KEYS) == 0

@@ -58,7 +58,7 @@ pub fn adopt_settings(node: &Node, topology: &Topology) {
     // Until the cluster knows this incarnation, the node may not have heard of the newest settings, and may have let clients
     // in whom it would not let in now.
     if other_users {
-        node.clients.list().iter().for_each(|client| client.kill());
+        node.clients.revoke_all(&*node.clock);
     }
     let overruled = node.config.overruled();
     if topology.is_alive(node.member()) && !overruled.is_empty() {

@@ -37,6 +37,7 @@ use self::{
 };
 use crate::{
     acl::{User, UserId, Users},
+    env::Clock,
     runtime::{lock::lock, signal::Signal},
 };
 
@@ -474,6 +475,8 @@ pub struct Clients {
     ids: Ids,
     /// Connections that count for `maxclients` and are not in the list: see [`Clients::reserve`].
     reserved: AtomicUsize,
+    /// When [`Clients::revoke_all`] was last called, by `Clock::boot`.
+    revoked_at: AtomicU64,
     each_turn: EachTurn,
     all: Mutex<BTreeMap<u64, Arc<Shared>>>,
     monitors: Monitors,
@@ -557,6 +560,18 @@ impl Clients {
     /// All connections, the oldest first.
     pub fn list(&self) -> Vec<Arc<Shared>> {
         self.lock().values().cloned().collect()
+    }
+
+    /// Closes all connections, and revokes their requests that have not run yet.
+    pub fn revoke_all(&self, clock: &dyn Clock) {
+        self.list().iter().for_each(|client| client.kill());
+        self.revoked_at.store(clock.boot(), Ordering::Release);
+    }
+
+    /// Whether a request that has arrived at this time, by `Clock::boot`, was revoked.
+    pub fn is_revoked(&self, arrival: i64) -> bool {
+        let revoked_at = self.revoked_at.load(Ordering::Acquire);
+        revoked_at > 0 && arrival <= revoked_at.cast_signed()
     }
 
     /// Number of connections.

@@ -44,6 +44,9 @@ const FENCED: CommandError = CommandError::other(
 const CUT_OFF: CommandError =
     CommandError::other("CLUSTERDOWN This node cannot reach a quorum of voters, so it may not serve");
 
+const STALE_LOGIN: CommandError =
+    CommandError::other("LOADING The users have changed while this node was away: connect and log in again");
+
 const KEYS_LOCKED: CommandError =
     CommandError::other("TRYAGAIN Transactions hold the keys, and waiting for them took too long");
 
@@ -230,8 +233,11 @@ impl Router {
         }
         let pending = self.pending.get(id)?;
         let request = pending.request.as_request();
+        let is_of_client = matches!(pending.reply_to, ReplyTo::Client { .. });
         let refusal = if self.node.lease.is_fenced() {
             FENCED
+        } else if is_of_client && self.node.clients.is_revoked(pending.arrival.since()) {
+            STALE_LOGIN
         } else if self.is_cut_off() {
             CUT_OFF
         } else if self.is_stalled_by_script(pending) {
