@@ -41,7 +41,7 @@ pub enum Cause {
         /// The primary that failed; `None` for the node that failed last.
         primary: Option<NodeId>,
     },
-    /// A recovered node has promoted its replicas in `async` mode.
+    /// A recovered node goes on with its copies. The other nodes may have accepted writes without it.
     Recovery {
         /// When the node lost its quorum, in Unix milliseconds.
         time_ms: u64,
@@ -75,7 +75,7 @@ impl Cause {
                 format!("lost {writes} that had not reached a replica before a failover")
             }
             Self::Recovery { .. } => {
-                format!("continued from replicas after a recovery: {writes} may be lost")
+                format!("continued from the copies of a recovered node: {writes} may be lost")
             }
             Self::DamagedSnapshot(node) => format!(
                 "lost all keys and started empty, because {} could not read the snapshot",

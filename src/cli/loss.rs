@@ -27,7 +27,7 @@ pub(super) fn text(loss: &Loss) -> String {
     }];
     if in_sync > 0 {
         lines.push(format!(
-            "{in_sync} shards are in sync. Those that it holds as a replica may lack the last writes before the failure."
+            "{in_sync} shards were in sync. They lack any writes that the other nodes accepted without this one."
         ));
     }
     if behind > 0 {

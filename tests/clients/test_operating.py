@@ -112,7 +112,7 @@ def test_the_last_of_three_nodes_goes_on_alone_with_all_that_it_has(cluster):
         assert client.pipeline([("GET", key) for key in held]) == [key.split(":")[1].encode() for key in held]
         assert client.pipeline([("SET", f"new:{key}", key) for key in range(300)]) == ["OK"] * 300
     cluster.until("both losses are recorded", lambda: len(alone.status()["losses"]) == 2)
-    assert {len(loss["shards"]) for loss in alone.status()["losses"]} == {lost, seen["replica_of"]}
+    assert {len(loss["shards"]) for loss in alone.status()["losses"]} == {lost, 256 - lost}
 
     # One dead node is removed before a new one takes its address, the other one afterwards.
     cluster.operate(alone, "remove", others[0].name)

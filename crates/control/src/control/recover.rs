@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use ringfort_cluster::{NodeInfo, Shard, Topology, loss::Cause};
+use ringfort_cluster::{NodeInfo, Topology, loss::Cause};
 
 use super::{Control, loss};
 use crate::{env::names, runtime::ticks};
@@ -86,7 +86,7 @@ impl Control {
             self.node.majority.lost_since().map_or(0, |since| self.node.clock.boot().saturating_sub(since));
         let time_ms = self.node.clock.wall_ms().saturating_sub(cut_off_ns / 1_000_000);
         self.council.recover().await.map_err(|error| error.to_string())?;
-        self.report_promoted_replicas(&topology, time_ms);
+        self.report_kept_shards(&topology, time_ms);
         tracing::warn!(
             "this node continues alone: an operator has declared the other nodes permanently lost"
         );
@@ -101,15 +101,12 @@ impl Control {
         }
     }
 
-    /// Reports a loss in the shards of which this node was an in-sync replica when it lost its quorum at `time_ms`. The
-    /// controller sees an ordinary failover there, although their primaries may have gone on writing without this node.
-    fn report_promoted_replicas(&self, before: &Topology, time_ms: u64) {
+    /// Reports a loss in the shards that this node had in sync when it lost its quorum at `time_ms`. The controller sees an
+    /// ordinary failover there. But in either mode, the others may have declared this node dead and gone on writing.
+    fn report_kept_shards(&self, before: &Topology, time_ms: u64) {
         let me = self.node.member();
-        let is_replica = |(_, shard): &(_, &Shard)| shard.primary != Some(me) && shard.is_in_sync(me);
-        if !before.is_sync() {
-            let shards = before.shards().filter(is_replica).map(|(id, _)| id);
-            self.node.losses.report(Cause::Recovery { time_ms }, shards);
-        }
+        let shards = before.shards().filter(|(_, shard)| shard.is_in_sync(me)).map(|(id, _)| id);
+        self.node.losses.report(Cause::Recovery { time_ms }, shards);
     }
 }
 

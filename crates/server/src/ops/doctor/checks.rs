@@ -236,13 +236,18 @@ fn gone(cluster: &Cluster) -> Option<Finding> {
             start,
         );
     }
-    if cluster.nodes.iter().any(|patient| patient.node.address == node.address) {
-        let id = node.id.get(..8).unwrap_or(&node.id);
-        return finding(
-            format!("node {id} is gone, and another one has taken its address {}", node.address),
-            "The cluster counts it as a member until it is removed",
-            format!("ringfort cluster remove {id}"),
-        );
+    let is_taken = |address: &str| cluster.nodes.iter().any(|patient| patient.node.address == address);
+    if is_taken(&node.address) {
+        let replaced = dead().filter(|node| is_taken(&node.address));
+        let ids = Vec::from_iter(replaced.map(|node| node.id.get(..8).unwrap_or(&node.id)));
+        return Some(Finding {
+            what: match ids[..] {
+                [id] => format!("node {id} is gone, and another one has taken its address {}", node.address),
+                _ => format!("{} nodes are gone, and others have taken their addresses", ids.len()),
+            },
+            why: "The cluster counts a node as a member until it is removed",
+            mend: ids.iter().map(|id| format!("ringfort cluster remove {id}")).collect(),
+        });
     }
     let mut mend = vec![start];
     // Without an event, its death is older than all that are kept, or a recovery has left it behind.

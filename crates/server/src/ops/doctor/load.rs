@@ -35,8 +35,8 @@ pub(super) fn busy_node(cluster: &Cluster) -> Option<Finding> {
 }
 
 pub(super) fn few_shards(cluster: &Cluster) -> Option<Finding> {
-    let (shards, nodes) =
-        (cluster.status.shards, cluster.status.nodes.iter().filter(|node| node.weight > 0).count());
+    let holders = cluster.status.nodes.iter().filter(|node| node.weight > 0 && node.state == "alive");
+    let (shards, nodes) = (cluster.status.shards, holders.count());
     (nodes > 1 && shards < nodes * SHARDS_PER_NODE && !shards.is_multiple_of(nodes)).then_some(())?;
     let (fewest, most) = (shards / nodes, shards.div_ceil(nodes));
     let ample = (nodes * AMPLE_SHARDS_PER_NODE).next_power_of_two().min(SLOTS.into());
