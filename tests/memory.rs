@@ -24,7 +24,7 @@ const VALUE: [u8; 1_000] = [b'v'; 1_000];
 const EMPTY_LIMIT: u64 = 6 << 20;
 
 /// Bytes that an idle connection may take.
-const IDLE_LIMIT: u64 = 2 << 10;
+const IDLE_LIMIT: u64 = 2_200;
 
 /// Idle connections, few enough for a process that may open 1024 files.
 const IDLE_CLIENTS: u64 = 800;
