@@ -72,13 +72,13 @@ pub fn adopt_settings(node: &Node, topology: &Topology) {
 impl Control {
     /// Sets directives on all nodes.
     pub(super) async fn set_directives(&self, directives: Directives) -> Result<String, String> {
-        if directives.0.contains_key("requirepass") && !self.node.users.default_user().follows_setting {
-            return self.edit_users(Edit::FollowSetting, directives).await.map(|_| "OK".into());
-        }
         let is_sampled =
             directives.0.get("latency-tracking").is_some_and(|value| value == Tracking::Sampled.name());
         if is_sampled && !self.node.topology.load().supports(codec::SAMPLED_TRACKING) {
             return Err("latency-tracking can be set to sampled once all nodes are upgraded".into());
+        }
+        if directives.0.contains_key("requirepass") && !self.node.users.default_user().follows_setting {
+            return self.edit_users(Edit::FollowSetting, directives).await.map(|_| "OK".into());
         }
         let version = self.decide(Change::SetDirectives(directives)).await?;
         self.applied_everywhere(version).await?;
