@@ -1,0 +1,88 @@
+//! Decides whether a client may run a command: by its login, its user's permissions, and the state of connection and node.
+
+use ringfort_protocol::Args;
+
+use super::Session;
+use crate::{
+    acl::Context,
+    clients::PortKind,
+    commands::{self, Command, CommandError, Flags, access},
+    router::{Router, Seen},
+};
+
+/// Redis' words.
+const NOT_SAVED: CommandError = CommandError::other(
+    "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may \
+     modify the data set are disabled, because this instance is configured to report errors during writes if RDB snapshotting \
+     fails (stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB error.",
+);
+
+impl Session {
+    /// Decides whether this client may run a command now, or which subcommand of it.
+    pub(super) fn check(
+        &mut self,
+        seen: &Seen<'_>,
+        router: &Router,
+    ) -> Result<&'static Command, CommandError> {
+        let command = commands::resolve_named(seen.command, seen.args)?;
+        if !self.client.authenticated && !command.flags.has(Flags::NO_AUTH) {
+            return Err(CommandError::other("NOAUTH Authentication required."));
+        }
+        if self.client.is_limited {
+            self.check_user(command, seen.args, router)?;
+        }
+        if router.topology().is_outdated() {
+            commands::operate::check_in_old_format(router.node(), command, seen.args)?;
+        }
+        if self.client.monitors && commands::monitor::is_denied(command) {
+            return Err(CommandError::other("ERR Replica can't interact with the keyspace"));
+        }
+        if self.client.follows && commands::replicas::is_denied(command) {
+            return Err(CommandError::other("ERR Replica can't interact with the keyspace"));
+        }
+        if self.client.subscriptions > 0 && commands::pubsub::is_denied(command, self.client.resp3) {
+            let name = commands::full_name(command);
+            return Err(CommandError::made(format!(
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
+                 this context"
+            )));
+        }
+        if self.client.door == PortKind::Replica && command.flags.has(Flags::WRITE) {
+            return Err(self.refuse_write(command, seen.args, router));
+        }
+        let only_reads = || command.runs_no_writes_script(seen.args, router.node());
+        // As in Redis, PING tells that something is wrong, too.
+        if router.stops_writes() && (command.may_write() || command.name == "ping") && !only_reads() {
+            return Err(NOT_SAVED);
+        }
+        if self.lacks_replicas(command, router) && !only_reads() {
+            return Err(CommandError::NoReplicas);
+        }
+        Ok(command)
+    }
+
+    /// Decides whether the client's user may run a command.
+    #[cold]
+    fn check_user(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        router: &Router,
+    ) -> Result<(), CommandError> {
+        let db = self.queued_db().unwrap_or(self.client.db);
+        match access::check(&self.client.user, command, args, db) {
+            Ok(()) => access::check_sort(&self.client.user, command, args),
+            Err(denied) => {
+                // ACL LOG shows the denied command as the client's last one.
+                self.last = Some(command);
+                self.tell_last();
+                let (user, shared) = (&*self.client.user, &*self.client.shared);
+                let context = if self.is_queueing() { Context::Multi } else { Context::Toplevel };
+                let call = (command, args);
+                access::note(router.node(), router.now(), Some(shared), user, context, call, denied);
+                let why = access::explain(user, command, denied);
+                Err(CommandError::Quoting([b"NOPERM ", &why[..]].concat()))
+            }
+        }
+    }
+}
