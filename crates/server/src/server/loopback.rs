@@ -4,7 +4,7 @@
 //! this itself, so the check works with members of every release. A refusal needs evidence: a node that answers at an address
 //! of another machine.
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{io, time::Duration};
 
 use futures_util::{StreamExt, future::ready, stream};
 use ringfort_cluster::{Address, NodeId, Topology};
@@ -13,7 +13,10 @@ use tokio::time::timeout;
 use super::{StartError, joining::others};
 use crate::{
     bus::{Bus, Purpose},
-    env::{names, net},
+    env::{
+        names::{self, is_loopback},
+        net,
+    },
 };
 
 /// How long it may take to find out what is at an address.
@@ -101,16 +104,6 @@ impl Check<'_> {
     }
 }
 
-/// Whether a host is a loopback address on every machine. Other names do not count, even if they resolve to one here: many
-/// systems map their own name to 127.0.1.1.
-fn is_loopback(host: &str) -> bool {
-    let host = host.trim_end_matches('.').to_ascii_lowercase();
-    match host.parse::<IpAddr>() {
-        Ok(address) => address.to_canonical().is_loopback(),
-        Err(_) => host == "localhost" || host.ends_with(".localhost"),
-    }
-}
-
 /// Whether the host resolves, and only to addresses of other machines.
 async fn is_remote(address: &Address) -> bool {
     let Ok(Ok(found)) = timeout(PROBE_LIMIT, names::lookup(&address.host, address.bus_port)).await else {
@@ -121,19 +114,4 @@ async fn is_remote(address: &Address) -> bool {
 
 fn name(address: &Address) -> String {
     format!("{}:{}", address.host, address.client_port)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn loopback_hosts_are_recognised_in_every_spelling() {
-        for host in ["127.0.0.1", "127.8.9.10", "::1", "::ffff:127.0.0.1", "LocalHost.", "cache.localhost"] {
-            assert!(is_loopback(host), "{host}");
-        }
-        for host in ["10.0.0.1", "fd00::1", "cache-1", "localhost.example.com"] {
-            assert!(!is_loopback(host), "{host}");
-        }
-    }
 }

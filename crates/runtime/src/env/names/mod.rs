@@ -20,6 +20,16 @@ use super::net::TcpStream;
 /// Addresses of this machine alone.
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
+/// Whether a host is a loopback address on every machine. Other names do not count, even if they resolve to one here: many
+/// systems map their own name to 127.0.1.1.
+pub fn is_loopback(host: &str) -> bool {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().is_loopback(),
+        Err(_) => host == "localhost" || host.ends_with(".localhost"),
+    }
+}
+
 /// The addresses of a host, each with this port, best first. An error if there are none.
 pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     #[cfg(feature = "simulation")]
@@ -147,5 +157,15 @@ mod tests {
         let unreachable = "2001:db8::1".parse().unwrap();
         let ordered = reachable_first(vec![unreachable, LOOPBACK[0]], 7).await;
         assert!(ordered.contains(&SocketAddr::new(unreachable, 7)) && ordered.len() == 2);
+    }
+
+    #[test]
+    fn loopback_hosts_are_recognised_in_every_spelling() {
+        for host in ["127.0.0.1", "127.8.9.10", "::1", "::ffff:127.0.0.1", "LocalHost.", "cache.localhost"] {
+            assert!(is_loopback(host), "{host}");
+        }
+        for host in ["10.0.0.1", "fd00::1", "cache-1", "localhost.example.com"] {
+            assert!(!is_loopback(host), "{host}");
+        }
     }
 }

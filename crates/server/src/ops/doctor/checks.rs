@@ -1,17 +1,17 @@
 //! What can be wrong with a cluster: each check is a function that returns a finding or none.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_cluster::council::Blocked;
 use serde::Serialize;
 
 use super::{capacity, degradation, durability, load, memory};
-use crate::control::{
-    report::Report,
-    status::{NodeStatus, Status},
+use crate::{
+    control::{
+        report::Report,
+        status::{NodeStatus, Status},
+    },
+    env::names,
 };
 
 /// Clocks that are further apart than this, in milliseconds, are worth a word.
@@ -168,8 +168,7 @@ impl Cluster {
 /// Whether only its own machine can reach this host and port.
 fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    host.eq_ignore_ascii_case("localhost")
-        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+    names::is_loopback(host)
 }
 
 fn old_format(cluster: &Cluster) -> Option<Finding> {
