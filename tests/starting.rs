@@ -299,7 +299,9 @@ fn a_stop_that_was_taken_back_is_not_carried_out_later() {
     })
     .expect("it does");
     others.iter().for_each(|node| node.signal(0, "CONT"));
-    wait_until("the cluster keeps the node", || Ok(server.log().contains("and that it stays")))
-        .expect("what was under way is taken back");
+    wait_until("the cluster keeps the node", || {
+        Ok(server.log().contains("has recorded that the shutdown was cancelled"))
+    })
+    .expect("what was under way is taken back");
     assert!(server.ended().is_none());
 }

@@ -173,13 +173,13 @@ impl Control {
             let is_other = |node: &ringfort_cluster::Node| {
                 node.info.member() == member && (node.leaving || node.info != info)
             };
-            if topology.nodes.get(&member.node).is_some_and(is_other) {
+            if let Some(known) = topology.nodes.get(&member.node).filter(|known| is_other(known)) {
+                let news =
+                    if known.leaving { "that the shutdown was cancelled" } else { "this node's ports" };
                 match self.council.propose(Change::Admit(info)).await {
-                    Ok(_) => {
-                        tracing::info!("the cluster has recorded this node's address, and that it stays")
-                    }
+                    Ok(_) => tracing::info!("the cluster has recorded {news}"),
                     Err(error) => {
-                        tracing::debug!(%error, "the cluster has not yet recorded that this node stays");
+                        tracing::debug!(%error, "the cluster has not yet recorded {news}");
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
                 }

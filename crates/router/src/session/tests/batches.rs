@@ -178,6 +178,7 @@ const SETTINGS: &[&[(&str, &str)]] = &[
     &[("maxmemory", "1"), ("maxmemory-policy", "allkeys-lru")],
     &[("maxmemory-policy", "allkeys-lfu")],
     &[("slowlog-log-slower-than", "0")],
+    &[("latency-tracking", "yes")],
     &[("latency-tracking", "no")],
 ];
 
