@@ -50,7 +50,7 @@ pub const MESSAGE_LIMIT: usize = codec::RECORD_LIMIT;
 /// when the leader sends them again.
 const APPEND_LIMIT: Duration = Duration::from_millis(150);
 
-/// A request gets one more millisecond for each so many bytes. Otherwise a member behind a slow link would never receive
+/// A request's timeout grows by one millisecond for this many bytes. Otherwise a member behind a slow link would never receive
 /// a batch of large entries.
 const BYTES_PER_MS: usize = 2 << 10;
 

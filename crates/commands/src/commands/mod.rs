@@ -147,7 +147,7 @@ impl Command {
         run: Run::Container,
     };
 
-    /// The same declaration with this [syntax](Self::syntax).
+    /// Sets the [syntax line](Self::syntax) that describes the command's arguments.
     const fn taking(self, syntax: &'static str) -> Self {
         Self { syntax, ..self }
     }

@@ -723,7 +723,7 @@ impl Settings {
         }
     }
 
-    /// The least time in nanoseconds from which on the logs of slow commands ask for a command's time; `None` if they never do.
+    /// The lower of the thresholds of the slow log and the latency monitor, in nanoseconds; `None` if both are off.
     pub fn timed_from(&self) -> Option<u64> {
         let slow = u64::try_from(self.commandlog_execution_slower_than).ok();
         let slow = slow.map(|micros| micros.saturating_mul(1_000));

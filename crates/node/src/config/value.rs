@@ -256,8 +256,7 @@ pub(super) fn replica_reads(text: &str) -> Result<ReplicaReads, Why> {
     one_of(text, [ReplicaReads::Off, ReplicaReads::Zone, ReplicaReads::Any], ReplicaReads::name)
 }
 
-/// Whether clients must show a certificate, or nodes encrypt what they send each other.
-/// Refuses other words with the message of Redis, which lacks `sampled`.
+/// The value of `latency-tracking`. An invalid one gets Redis' error, which names only `yes` and `no`.
 pub(super) fn tracking(text: &str) -> Result<Tracking, Why> {
     if text.eq_ignore_ascii_case(Tracking::Sampled.name()) {
         return Ok(Tracking::Sampled);
@@ -265,6 +264,7 @@ pub(super) fn tracking(text: &str) -> Result<Tracking, Why> {
     yes_or_no(text).map(|yes| if yes { Tracking::Yes } else { Tracking::No })
 }
 
+/// Whether clients must show a certificate, or nodes encrypt what they send each other.
 pub(super) fn demand(text: &str) -> Result<Demand, Why> {
     one_of(text, Demand::ALL, Demand::name)
 }
