@@ -95,8 +95,12 @@ impl Link {
 pub(super) async fn keep(of: Rc<EventLoop>, link: Rc<Link>, peer: PeerIndex) {
     loop {
         let changed = link.topology.notified();
-        let Some(address) = of.address_of(peer).filter(|_| of.router.borrow().links()[peer].is_wanted())
-        else {
+        // A peer may learn of this node's admission first, and would then run requests that were accepted under outdated users.
+        let may_connect = || {
+            let router = of.router.borrow();
+            router.links()[peer].is_wanted() && router.topology().is_alive(of.node.member())
+        };
+        let Some(address) = of.address_of(peer).filter(|_| may_connect()) else {
             changed.await;
             continue;
         };
