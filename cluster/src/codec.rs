@@ -17,13 +17,14 @@
 //! | 6 | the release at commit 9a3e34c: shards that are [pinned](crate::load) because of their load |
 //! | 7 | no new record; nodes send each other [requests for several shards at once](BATCHES) |
 //! | 8 | [uploads](crate::upload), introductions of moved nodes, replica ports, removals in two steps, a record of lost data, and sampled latency tracking |
+//! | 9 | key classes, the LRM policies, replicated eviction clocks, and delayed repairs |
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u8 = 8;
+pub const FORMAT: u8 = 9;
 
 /// The oldest format of a cluster in which this build serves data.
 pub const SERVED: u8 = 6;
@@ -49,6 +50,8 @@ pub const REMOVALS: u8 = 8;
 
 /// The first format whose nodes accept `latency-tracking sampled`.
 pub const SAMPLED_TRACKING: u8 = 8;
+/// The first format whose nodes know key classes, the LRM policies, replicated eviction clocks and delayed repairs.
+pub const RETENTION: u8 = 9;
 
 /// The first format.
 pub const FIRST: u8 = 1;
