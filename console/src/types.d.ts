@@ -90,6 +90,17 @@ export interface NodeFigures {
   clients: number;
   lag_bytes: number;
   hits_gained: { memory: number; ratio: number }[];
+  classes: ClassUsage[];
+}
+
+export interface ClassUsage {
+  name: string;
+  keep: boolean;
+  keys: number;
+  bytes: number;
+  max_bytes: number;
+  evicted: number;
+  refused: number;
 }
 
 export interface Figures {

@@ -669,3 +669,12 @@ def test_a_hundred_nodes_stay_readable(page, node):
     names.click()
     expect(page.locator(".ring .primary:not(.dimmed)")).to_have_attribute("data-node", f"{42:040}")
     page.unroute_all(behavior="ignoreErrors")
+
+
+def test_the_overview_sums_the_key_classes_of_all_nodes(page, node, client):
+    assert client("CONFIG", "SET", "key-classes", "jobs prefix=rq: keep max=10%") == "OK"
+    client.pipeline([("SET", f"rq:{number}", 1) for number in range(77)])
+    page.goto(url(node, "cluster"))
+    expect(card(page, "Key classes").get_by_role("row", name="jobs")).to_contain_text(re.compile("kept.*77.* of 120"))
+    assert client("CONFIG", "SET", "key-classes", "") == "OK"
+    expect(card(page, "Key classes")).to_have_count(0)

@@ -6,6 +6,7 @@ is lost that it is done, it is done again.
 """
 
 import contextlib
+import functools
 import itertools
 import json
 import threading
@@ -15,6 +16,7 @@ import redis
 import rq
 
 import rq_jobs
+from caches import MIB, fill, total
 from nodes import CLUSTER_DOOR, Connection, ErrorReply
 from programs import SCRIPTS, needs_node, running
 
@@ -62,6 +64,13 @@ def check(cluster, added, refused, done):
     assert not lost
 
 
+def logged(directory, kind):
+    """The jobs or errors of one kind that `bullmq_steady.mjs` has reported."""
+    # The last line may be half written.
+    lines = (directory / "log").read_text().split("\n")[:-1]
+    return [line[kind] for line in map(json.loads, lines) if kind in line]
+
+
 def hash_tag(node):
     """A hash tag whose keys a node has."""
     with Connection(node.door(CLUSTER_DOOR)) as connection:
@@ -76,11 +85,7 @@ def hash_tag(node):
 def test_bullmq(cluster, mode, tmp_path, keys, more):
     """Keys of a queue are anywhere by default. With a hash tag, they are on the node that dies first."""
 
-    def told(kind):
-        # The last line may be half written.
-        lines = (tmp_path / "log").read_text().split("\n")[:-1]
-        return [line[kind] for line in map(json.loads, lines) if kind in line]
-
+    told = functools.partial(logged, tmp_path)
     prefix = "bull" if keys == "anywhere" else hash_tag(cluster.nodes[1])
     host, port = cluster.nodes[0].address
     command = ["node", SCRIPTS / "bullmq_steady.mjs", host, str(port), str(port), prefix, mode]
@@ -130,3 +135,33 @@ def test_rq(cluster, mode, tmp_path):
         let_nodes_die(cluster, 20, done)
         producer.stop()
         check(cluster, producer.added, producer.refused, done)
+
+
+@needs_node
+def test_kept_queues_beside_a_cache_that_writes_ten_times_the_memory(cluster, mode, tmp_path):
+    """A node joins meanwhile, and in `sync` mode one dies. RQ's jobs wait for their worker until the end."""
+    node, notes, told = cluster.nodes[0], tmp_path / "notes", functools.partial(logged, tmp_path)
+    notes.touch()
+    (tmp_path / "rq").mkdir()
+    with node.connect() as client:
+        assert client("CONFIG", "SET", "maxmemory", "24mb", "maxmemory-policy", "allkeys-lru") == "OK"
+        assert client("CONFIG", "SET", "key-classes", "jobs prefix=bull: prefix=rq: keep") == "OK"
+
+    host, port = node.address
+    command = ["node", SCRIPTS / "bullmq_steady.mjs", host, str(port), str(port), "bull", mode]
+    with running(*command, directory=tmp_path) as program:
+        producer, errors = Producer(node, notes, mode), []
+        cluster.until("both queues have jobs", lambda: producer.added and told("added"))
+        for turn in range(10):
+            if turn == 2:
+                cluster.add()
+            if turn == 6 and mode == "sync":
+                cluster.nodes[1].kill()
+            errors += fill(node, f"page:{turn}:", 4 * 24 * MIB // 20_000, 20_000)
+        producer.stop()
+        program.stdin.close()
+        check(cluster, set(told("added")), told("refused") + errors, lambda: set(told("done")))
+    assert mode == "sync" or errors + told("refused") + producer.refused == []
+    assert total(cluster, "stats", "evicted_keys") > 0
+    with running("rq", "worker", "--url", f"redis://{node.name}", directory=tmp_path / "rq"):
+        check(cluster, producer.added, producer.refused, lambda: set(map(int, notes.read_text().split())))

@@ -7,6 +7,7 @@ import { compact, count, duration, percent, size, sum } from "../format.js";
 import { html } from "../html.js";
 import { link, linkWith } from "../route.js";
 import { Card, Segments } from "../widgets.js";
+import { Classes } from "./classes.js";
 import { Nodes } from "./nodes.js";
 import { Doctor, Events, Losses } from "./notices.js";
 import { GAPS_LIMIT, Ring } from "./ring.js";
@@ -65,5 +66,6 @@ export function ClusterView({ cluster, events, figures, params }) {
       <${Nodes} cluster=${cluster} figures=${figures} selected=${selected} onHover=${setHovered} />
       <${Doctor} cluster=${cluster} />
       <${Events} events=${events} />
-    </div>`;
+    </div>
+    <${Classes} figures=${figures.data} />`;
 }

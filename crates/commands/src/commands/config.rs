@@ -62,7 +62,7 @@ fn set(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
             "ERR slot-rule applies to the whole cluster: set it on the client port, not the cluster port",
         ));
     }
-    let may_share = cx.client.door == PortKind::Client || plan.is_about_replication();
+    let may_share = cx.client.door == PortKind::Client || plan.is_always_shared();
     let plan = if may_share { plan } else { Plan::for_node(&pairs) };
     if !plan.is_for_node() || plan.reads_files() {
         cx.later = Some(Later::Configure(plan));
@@ -109,6 +109,7 @@ fn reset_stat(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
     cx.node.stats.reset();
     cx.node.latency.histograms().clear();
     cx.node.tallies.reset();
+    cx.node.store.classes.ledger().reset_counters();
     cx.node.load.reset_slots();
     cx.out.ok();
     Ok(())

@@ -58,6 +58,11 @@ impl CommandError {
         Self::Other(Cow::Owned(text))
     }
 
+    /// Whether it is a refusal for lack of memory, on a node or in a key class.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.text().starts_with(b"OOM command not allowed")
+    }
+
     /// An error whose text repeats a text of the client.
     pub fn quoting(before: &str, text: &[u8], after: &str) -> Self {
         Self::Quoting([before.as_bytes(), quoted(text), after.as_bytes()].concat())

@@ -4,6 +4,7 @@
 //! here are [`constants`]. All figures are about this node: its clients and its memory. Only the keyspace and the channels
 //! are those of all nodes, as for DBSIZE and PUBSUB, unless a client of the cluster port asks.
 
+mod classes;
 mod constants;
 mod keyspace;
 
@@ -77,6 +78,7 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Cluster", cluster),
     (OF_KEYS[0], keyspace),
     (OF_KEYS[1], |out, cx, _| write!(out, "{}", Keysizes::of(cx.node))),
+    ("Classes", |out, cx, _| classes::write(out, &cx.node.store)),
     ("Ringfort", ringfort),
 ];
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{Command, CommandError, Flags, KeyFlags, Reply, Run, rebuild};
 use crate::{
     env::random::Dice,
-    node::{Node, hot_copies::Failure, memory},
+    node::{Node, hot_copies::Failure},
     store::{
         Access, DATABASES, Db, Kind, Locked, Role,
         read_leases::{READ_LEASE, Token},
@@ -58,6 +58,9 @@ pub struct LeaseRequest {
     pub max_size: usize,
     /// The database and the name of each key, and the series of the copy that the holder has.
     pub keys: Vec<(u8, Vec<u8>, Option<Token>)>,
+    /// How often the holder has read each key from its copy since its last request.
+    #[serde(with = "codec::Since::<{ codec::RETENTION }>")]
+    pub reads: Vec<u32>,
 }
 
 /// The answer for one key.
@@ -98,18 +101,27 @@ pub fn reads_value(command: &Command, args: Args<'_>) -> bool {
 
 fn lease_all(node: &Node, request: LeaseRequest) -> Vec<Grant> {
     let mut bytes = 0;
-    let grant = |(db, name, token): &(u8, Vec<u8>, Option<Token>)| {
+    let grant = |((db, name, token), reads): (&(u8, Vec<u8>, Option<Token>), u32)| {
         if bytes >= REPLY_LIMIT || *db >= DATABASES {
             return Err(Failure::Busy);
         }
-        let granted = lease(node, &request, *db, name, *token)?;
+        let granted = lease(node, &request, *db, name, *token, reads)?;
         bytes += granted.records.as_ref().map_or(0, Vec::len);
         Ok(granted)
     };
-    request.keys.iter().map(grant).collect()
+    // Older nodes do not count their reads.
+    let reads = request.reads.iter().copied().chain(std::iter::repeat(1));
+    request.keys.iter().zip(reads).map(grant).collect()
 }
 
-fn lease(node: &Node, request: &LeaseRequest, db: u8, name: &[u8], known: Option<Token>) -> Grant {
+fn lease(
+    node: &Node,
+    request: &LeaseRequest,
+    db: u8,
+    name: &[u8],
+    known: Option<Token>,
+    reads: u32,
+) -> Grant {
     let key = node.store.key(name);
     let mut shard = node.store.lock_keys(node.store.shard_of(key.slot));
     if shard.core.role != Role::Primary || shard.core.refuses(key) {
@@ -131,12 +143,10 @@ fn lease(node: &Node, request: &LeaseRequest, db: u8, name: &[u8], known: Option
     if length < SHORTEST_LEASE {
         return Err(Failure::Busy);
     }
-    let access = memory::rules(&node.store, &node.config.peek(), wall).access;
-    let access = Access { dice: Dice::new(now.0).roll() as u32, ..access };
+    let access = Access { dice: Dice::new(now.0).roll() as u32, ..node.access() };
     let is_fit =
         Db::new(Locked::new(&mut [&mut shard], 1), db, wall, access).inspect(key).is_none_or(|entry| {
-            // Reads from the copy do not reach this node, so the lease counts as a use.
-            entry.touch();
+            entry.count_reads(reads);
             entry.heap_bytes() <= request.max_size && entry.value().kind() != Kind::Stream
         });
     if !is_fit {

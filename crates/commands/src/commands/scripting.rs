@@ -11,6 +11,7 @@ use super::{
 use crate::{
     node::Node,
     scripting::{Sha, declares_no_writes},
+    store::classes::ClassSet,
 };
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -265,6 +266,8 @@ pub struct Rules {
     pub only_reads: bool,
     /// It may write however short memory is.
     pub ignores_memory: bool,
+    /// The classes of its declared keys that were above their share when it started.
+    pub exceeded: ClassSet,
 }
 
 /// The error for a command that does not exist, or that `rename-command` hides.

@@ -10,7 +10,7 @@ use super::{
     inspect::{Topic, figures::Figures},
     report, status,
 };
-use crate::{commands::CommandError, log::escape};
+use crate::{commands::CommandError, log::escape, runtime::tasks};
 
 /// How long a node that is to be removed may take to leave the council: some elections and changes of it.
 const COUNCIL_LIMIT: Duration = Duration::from_secs(10);
@@ -101,7 +101,12 @@ impl Control {
     pub(super) async fn administer(self: &Arc<Self>, what: Admin) -> Result<String, String> {
         match what {
             Admin::Status => Ok(status::json(&self.node, &self.council)),
-            Admin::Report => Ok(report::json(&self.node, &self.beats, self.usage())),
+            Admin::Report => {
+                // It searches key names, which takes too long for the control thread.
+                let this = Arc::clone(self);
+                let report = tasks::blocking(move || report::json(&this.node, &this.beats, this.usage()));
+                report.await.map_err(|error| error.to_string())
+            }
             Admin::Figures => {
                 let figures = Figures::from(self.inspect(Topic::Figures, None).await);
                 Ok(escape::line(&serde_json::to_string(&figures).expect("plain data")))

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use ringfort_cluster::{
-    Change, Directives, DurabilityEdit, Member, ProposeError, Refused, Settings, Topology, Version, codec,
+    Change, DirectiveEdit, Directives, DurabilityEdit, Member, ProposeError, Refused, Settings, Topology,
+    Version, codec,
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -14,7 +15,12 @@ use super::{
     transport::{Ask, Told},
 };
 use crate::{
-    acl::Edit, commands::access, node::Node, runtime::tasks, store::slot_rules::InTheWay,
+    acl::Edit,
+    commands::access,
+    config::KEY_CLASSES,
+    node::Node,
+    runtime::tasks,
+    store::{Policy, slot_rules::InTheWay},
     telemetry::latency::Tracking,
 };
 
@@ -50,6 +56,7 @@ pub fn adopt_settings(node: &Node, topology: &Topology) {
     node.config.adopt_replication(topology);
     node.config.adopt_default_limit(topology.default_limit);
     let other_users = access::adopt(node, &topology.directives.0);
+    node.store.set_classes(&node.config.load().key_classes);
     node.shorten_logs();
     node.review_memory();
     if node.topology.load().is_alive(node.member()) {
@@ -69,13 +76,43 @@ pub fn adopt_settings(node: &Node, topology: &Topology) {
     }
 }
 
+/// The first format whose nodes accept this value of a directive.
+fn format_of(name: &str, value: &str) -> u8 {
+    match name {
+        "latency-tracking" if value == Tracking::Sampled.name() => codec::SAMPLED_TRACKING,
+        "maxmemory-policy" if Policy::from_name(value).is_some_and(Policy::is_lrm) => codec::RETENTION,
+        KEY_CLASSES | "repair-delay" => codec::RETENTION,
+        _ => codec::FIRST,
+    }
+}
+
 impl Control {
+    /// Gives the cluster the key classes that this node was started with, unless it has that setting already. Otherwise a node
+    /// that was started without them would evict kept keys.
+    pub(super) async fn share_key_classes(self: Arc<Self>) {
+        loop {
+            let (topology, rule) =
+                (self.node.topology.load_full(), self.node.config.load().key_classes.to_string());
+            if rule.is_empty() || topology.directives.0.contains_key(KEY_CLASSES) {
+                return;
+            }
+            if topology.supports(format_of(KEY_CLASSES, &rule)) && topology.is_alive(self.node.member()) {
+                let edit = DirectiveEdit { name: KEY_CLASSES.into(), before: None, after: Some(rule) };
+                if let Err(why) = self.decide(Change::EditDirectives(vec![edit])).await {
+                    tracing::debug!(why, "the key classes of this node are not shared yet");
+                }
+            }
+            tokio::time::sleep(ASK_PAUSE).await;
+        }
+    }
+
     /// Sets directives on all nodes.
     pub(super) async fn set_directives(&self, directives: Directives) -> Result<String, String> {
-        let is_sampled =
-            directives.0.get("latency-tracking").is_some_and(|value| value == Tracking::Sampled.name());
-        if is_sampled && !self.node.topology.load().supports(codec::SAMPLED_TRACKING) {
-            return Err("latency-tracking can be set to sampled once all nodes are upgraded".into());
+        let topology = self.node.topology.load_full();
+        if let Some((name, _)) =
+            directives.0.iter().find(|(name, value)| !topology.supports(format_of(name, value)))
+        {
+            return Err(format!("{name} can be set to this value once all nodes are upgraded"));
         }
         if directives.0.contains_key("requirepass") && !self.node.users.default_user().follows_setting {
             return self.edit_users(Edit::FollowSetting, directives).await.map(|_| "OK".into());

@@ -26,6 +26,7 @@ mod lost_data;
 pub mod majority;
 mod names;
 mod promotion;
+pub mod queues;
 pub mod reachability;
 mod recover;
 pub mod report;
@@ -215,6 +216,7 @@ async fn start_serving(control: Arc<Control>) {
     tasks::control("conductor", Arc::clone(&control).conduct());
     tasks::control("histories", Arc::clone(&control).copy_histories());
     tasks::control("balancer", Arc::clone(&control).balance_by_load());
+    tasks::control("key classes", Arc::clone(&control).share_key_classes());
     tasks::control("capacity", Arc::clone(&control).publish_capacity());
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());

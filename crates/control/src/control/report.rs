@@ -1,13 +1,14 @@
 //! What a node reports of itself and its machine: `ringfort doctor` looks at the reports of all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{beats::Beats, cross_shard::CrossShard, usage::Usage};
+use super::{beats::Beats, cross_shard::CrossShard, queues, usage::Usage};
 use crate::{
     env::{machine::Machine, process::Process, program},
     node::Node,
+    store::classes::ClassUsage,
 };
 
 /// The report of one node.
@@ -49,6 +50,15 @@ pub struct Report {
     /// The estimated CPU time for the commands that it runs, in nanoseconds per second; `None` if it is too old to report that.
     #[serde(default)]
     pub load_ns: Option<u64>,
+    /// The setting `key-classes`.
+    #[serde(default)]
+    pub key_classes: String,
+    /// The figures of these classes.
+    #[serde(default)]
+    pub classes: Vec<ClassUsage>,
+    /// The names of the [queue libraries](queues) whose keys it could evict.
+    #[serde(default)]
+    pub evictable_queues: BTreeSet<String>,
 }
 
 /// For how many seconds the certificate that a node shows is still valid; `None` if it does not use TLS.
@@ -75,6 +85,9 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         certificate: certificate_left(node),
         skews_ms: beats.skews().into_iter().map(|(node, skew)| (node.to_string(), skew)).collect(),
         cross_shard: Some(CrossShard::of(node)),
+        key_classes: settings.key_classes.to_string(),
+        classes: node.store.classes.ledger().usage(),
+        evictable_queues: queues::evictable(node),
         load_ns: Some(node.load.rates().total().cost().primary),
     };
     serde_json::to_string(&report).expect("plain data")

@@ -68,14 +68,14 @@ pub(super) fn space(node: &Node) -> Space {
     let held = |id| {
         let bytes = store.used_by(id) as u64;
         // A shard that is locked counts as complete if it has any data. The next survey tells better.
-        let (is_complete, dated_bytes) = store
-            .try_lock(id)
-            .map_or((bytes > 0, 0), |shard| (shard.core.role != Role::Absent, shard.dated_bytes()));
-        let kept = match policy {
-            Policy::NoEviction => bytes,
-            policy if policy.is_volatile() => bytes.saturating_sub(dated_bytes),
-            _ => 0,
+        let (is_complete, evictable_bytes) = match store.try_lock(id) {
+            Some(shard) => (shard.core.role != Role::Absent, shard.evictable_bytes(policy)),
+            None if policy == Policy::NoEviction || policy.is_volatile() || store.has_kept_keys(id) => {
+                (bytes > 0, 0)
+            }
+            None => (bytes > 0, bytes),
         };
+        let kept = bytes.saturating_sub(evictable_bytes);
         evictable += bytes - kept;
         Held { bytes: kept, is_complete }
     };

@@ -25,6 +25,7 @@ impl EventLoop {
     pub(super) fn start_upkeep(self: &Rc<Self>, index: usize, loops: usize) {
         tasks::local("expire", Rc::clone(self).expire_forever(index, loops));
         tasks::local("evict", Rc::clone(self).evict_forever());
+        tasks::local("classes", Rc::clone(self).count_classes_forever(index, loops));
         tasks::local("walks", Rc::clone(self).walk_forever());
         if index == 0 {
             tasks::local("measure", Rc::clone(self).measure_forever());
@@ -68,6 +69,24 @@ impl EventLoop {
             tokio::task::yield_now().await;
         }
         next
+    }
+
+    /// Counts the keys of shards by class, after the rule or their whole content has changed.
+    async fn count_classes_forever(self: Rc<Self>, index: usize, loops: usize) {
+        let store = &self.node.store;
+        loop {
+            ticks::tick(MEASURE).await;
+            if store.classes.ledger().is_complete() {
+                continue;
+            }
+            for shard in (0..store.shards()).skip(index).step_by(loops).map(ShardId) {
+                // An empty shard takes no time to count.
+                while store.count_classes(shard) && store.used_by(shard) > 0 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            store.review_classes(self.node.memory.limit(&self.node.config.load()));
+        }
     }
 
     /// Goes on with evictions that commands had to leave off, evicts for the nodes of replicas, and notices a limit that was lowered.
@@ -123,6 +142,7 @@ impl EventLoop {
             self.node.store.admission.note(self.node.clock.wall_ms());
             self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, limit));
             self.node.memory.watch(&self.node.store, &settings, self.node.clock.boot());
+            self.node.store.review_classes(limit);
             self.node.review_memory();
             let is_short = self.node.memory.is_short(&self.node.store, limit);
             self.node.store.set_short(is_short, settings.policy);

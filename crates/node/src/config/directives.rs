@@ -15,7 +15,11 @@ use super::{
         policy, size, tracking, user_field, word, yes_or_no,
     },
 };
-use crate::{pubsub::Classes, store::objects::stream, tls};
+use crate::{
+    pubsub::Classes,
+    store::{classes::KeyClasses, objects::stream},
+    tls,
+};
 
 /// A directive.
 #[derive(Debug)]
@@ -383,6 +387,17 @@ pub static DIRECTIVES: &[Directive] = &[
         parse: |settings, text| {
             settings.policy = policy(text)?;
             Arc::make_mut(&mut settings.limits).lfu = settings.policy.is_lfu();
+            Ok(())
+        },
+    },
+    Directive {
+        name: super::KEY_CLASSES,
+        aliases: &[],
+        when: When::Running,
+        scope: Scope::Cluster,
+        print: |settings| settings.key_classes.to_string(),
+        parse: |settings, text| {
+            settings.key_classes = Arc::new(KeyClasses::parse(text).map_err(|error| error.to_string())?);
             Ok(())
         },
     },

@@ -55,7 +55,7 @@ use crate::{
     log::{Format, Level},
     pubsub::Classes,
     runtime::lock::lock,
-    store::Policy,
+    store::{Policy, classes::KeyClasses},
     telemetry::{commandlog::Kind, latency::Tracking},
     tls,
 };
@@ -63,6 +63,9 @@ use crate::{
 /// By what the cluster notes the server that it follows. It is no directive: a node whose file has the line of a former
 /// replica must not begin to follow its old primary.
 pub const SOURCE: &str = "replicaof";
+
+/// The name of the directive for [`Settings::key_classes`].
+pub const KEY_CLASSES: &str = "key-classes";
 
 /// The bytes of a value in `CONFIG SET`.
 const VALUE_LIMIT: usize = 512 << 10;
@@ -123,6 +126,8 @@ pub struct Settings {
     pub maxmemory_clients: ClientBudget,
     /// What happens at the limit.
     pub policy: Policy,
+    /// Which keys are never evicted, or may use only a share of the limit.
+    pub key_classes: Arc<KeyClasses>,
     /// Keys that are looked at to find one to evict.
     pub maxmemory_samples: u32,
     /// Redis' `lfu-log-factor`.
@@ -326,6 +331,7 @@ impl Default for Settings {
             default_limit: DefaultLimit::default(),
             maxmemory_clients: ClientBudget::default(),
             policy: Policy::NoEviction,
+            key_classes: Arc::default(),
             maxmemory_samples: 5,
             lfu_log_factor: 10,
             lfu_decay_time: 1,
@@ -462,12 +468,12 @@ impl Plan {
 
     /// Whether it can take effect on this node without the council.
     pub fn is_for_node(&self) -> bool {
-        self.of_cluster.is_empty() && self.slot_rule.is_none() && !self.is_about_replication()
+        self.of_cluster.is_empty() && self.slot_rule.is_none() && !self.is_always_shared()
     }
 
-    /// Whether it changes how shards are replicated, which holds for the whole cluster on either port.
-    pub fn is_about_replication(&self) -> bool {
-        self.replicas.is_some() || self.durability.is_some()
+    /// Whether it changes replication or key classes, which hold for the whole cluster on either port.
+    pub fn is_always_shared(&self) -> bool {
+        self.replicas.is_some() || self.durability.is_some() || self.of_cluster.contains_key(KEY_CLASSES)
     }
 
     /// Whether the change is in force on this node already, and only the limit is left to save and announce.

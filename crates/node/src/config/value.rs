@@ -144,14 +144,16 @@ pub fn percentile(share: f64) -> String {
 /// An eviction policy.
 pub(super) fn policy(text: &str) -> Result<Policy, Why> {
     /// Those that Redis has in the order in which it lists them when it complains, then our own.
-    const NAMES: [&str; 10] = [
+    const NAMES: [&str; 12] = [
         "volatile-lru",
         "volatile-lfu",
         "volatile-random",
         "volatile-ttl",
+        "volatile-lrm",
         "allkeys-lru",
         "allkeys-lfu",
         "allkeys-random",
+        "allkeys-lrm",
         "noeviction",
         "allkeys-s3fifo",
         "volatile-s3fifo",

@@ -66,6 +66,8 @@ pub struct Wanted {
     pub name: Vec<u8>,
     /// Whether reads are forwarded until the lease is granted.
     pub is_urgent: bool,
+    /// The reads from the copy since the last request.
+    pub reads: u32,
     hash: u32,
     number: u64,
     /// The lease of the copy that this node has.
@@ -99,6 +101,8 @@ struct Entry {
     backoff: u8,
     /// Reads from the copy since it was last recalled.
     reads: u32,
+    /// Reads from the copy since the last request.
+    unreported: u32,
     read_at: BootTime,
     value_bytes: usize,
 }
@@ -190,15 +194,25 @@ impl HotCopies {
             read(values, Key { slot: 0, ..key }, wall)
         });
         entry.reads = entry.reads.saturating_add(result.is_some().into());
+        entry.unreported = entry.unreported.saturating_add(result.is_some().into());
         if now < entry.next_request_at || valid.is_some_and(|lease| now < lease.renew_at) {
             return (result, None);
         }
         *last_request += 1;
         (entry.request, entry.next_request_at) = (*last_request, now + REQUEST_TIMEOUT);
-        let (name, is_urgent) = (key.bytes.to_vec(), valid.is_none());
+        let (name, is_urgent, reads) =
+            (key.bytes.to_vec(), valid.is_none(), std::mem::take(&mut entry.unreported));
         (
             result,
-            Some(Wanted { db, name, is_urgent, hash: key.hash, number: entry.request, lease: entry.lease }),
+            Some(Wanted {
+                db,
+                name,
+                is_urgent,
+                reads,
+                hash: key.hash,
+                number: entry.request,
+                lease: entry.lease,
+            }),
         )
     }
 

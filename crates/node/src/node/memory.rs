@@ -55,16 +55,24 @@ pub fn log_budget(settings: &Settings) -> usize {
     }
 }
 
-/// The rules by which keys are evicted under these settings, at this time in Unix milliseconds.
-pub fn rules(store: &Store, settings: &Settings, now: u64) -> Rules {
-    let access = Access {
+/// How the clocks of entries are read and marked under these settings, at this time in Unix milliseconds.
+#[inline]
+pub fn access(store: &Store, settings: &Settings, now: u64) -> Access {
+    Access {
         now,
         lfu: settings.policy.is_lfu(),
+        lrm: settings.policy.is_lrm(),
         turn: settings.policy.is_s3fifo().then(|| store.admission.now()),
         log_factor: settings.lfu_log_factor,
         decay_minutes: settings.lfu_decay_time,
-        ..Access::default()
-    };
+        dice: 0,
+        silent: false,
+    }
+}
+
+/// The rules by which keys are evicted under these settings, at this time in Unix milliseconds.
+pub fn rules(store: &Store, settings: &Settings, now: u64) -> Rules {
+    let access = access(store, settings, now);
     Rules { policy: settings.policy, samples: settings.maxmemory_samples as usize, access }
 }
 

@@ -19,7 +19,7 @@ use crate::{
     node::memory::Memory,
     pubsub::PubSub,
     runtime::{lock::lock, stopping::Stopping},
-    store::Store,
+    store::{Access, Store},
     telemetry::{
         commandlog::{CommandLog, Kind},
         latency::Latency,
@@ -151,6 +151,11 @@ impl Node {
             self.stats.cross_shard_transactions.add(1);
             self.stats.recent_cross_shard.record(self.clock.boot(), &rules.in_force, &keys);
         }
+    }
+
+    /// How the clocks of entries are read and marked now.
+    pub fn access(&self) -> Access {
+        memory::access(&self.store, &self.config.peek(), self.clock.wall_ms())
     }
 
     /// Asks the allocator how much memory is in use.

@@ -186,8 +186,8 @@ impl State {
             return false;
         }
         let since = *self.unrelieved_since.get_or_insert(now);
-        // A node without any key is over a usual limit only for a moment, by the buffers of large values.
-        let is_passing = !volatile && gauge.limit >= USUAL_LIMIT;
+        // A node without many kept keys is over a usual limit only for a moment, by the buffers of large values.
+        let is_passing = !volatile && gauge.limit >= USUAL_LIMIT && (store.used() as u64) < gauge.limit / 2;
         !(is_passing || store.has_evictable_copies(volatile)) || now.saturating_sub(since) >= RELIEF_WAIT_NS
     }
 }

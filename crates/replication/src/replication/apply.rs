@@ -7,6 +7,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::{
     commands::{self, Command, Cx, Reply, Run, error::is_error},
+    env::random::Dice,
     node::Node,
     store::{Access, DATABASES, Db, Intent, Key, Locked, Probe, Shard, log, slot_rules},
 };
@@ -25,6 +26,8 @@ const SPANS_KEPT: usize = 4096;
 pub struct Applier {
     limits: commands::Limits,
     access: Access,
+    /// Decides whether an LFU counter rises.
+    rng: Dice,
     /// The command of the last record: the next record often has the same one.
     recent: Option<&'static Command>,
     spans: Vec<Span>,
@@ -46,15 +49,10 @@ impl Applier {
     /// Makes an applier that goes by the settings and the time of this moment.
     pub fn new(node: &Node) -> Self {
         let settings = node.config.peek();
-        let access = Access {
-            now: node.clock.wall_ms(),
-            lfu: settings.policy.is_lfu(),
-            turn: settings.policy.is_s3fifo().then(|| node.store.admission.now()),
-            ..Access::default()
-        };
+        let (access, rng) = (node.access(), Dice::new(node.clock.boot()));
         // The primary has held the client to its limits. A replica applies whatever its primary has applied.
         let limits = commands::Limits { proto_max_bulk_len: u32::MAX as usize, ..(*settings.limits).clone() };
-        Self { limits, access, recent: None, spans: Vec::new(), out: Reply::default() }
+        Self { limits, access, rng, recent: None, spans: Vec::new(), out: Reply::default() }
     }
 
     /// Applies records in the form in which a log holds them. The caller appends them to the copy's own log. Returns
@@ -154,7 +152,10 @@ impl Applier {
             Some((index, hash, slot)) => smallvec![Key { bytes: args.at(index), hash, slot }],
             None => command.names(args).map(|name| shard.key(name)).collect(),
         };
-        let Self { limits, access, out, .. } = self;
+        let Self { limits, access, rng, out, .. } = self;
+        if access.lfu {
+            access.dice = rng.roll() as u32;
+        }
         out.bytes.clear();
         out.shared.clear();
         let id = shard.core.id;

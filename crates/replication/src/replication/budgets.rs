@@ -14,7 +14,10 @@ use crate::{
         Node, memory,
         pressure::{OFFER_NS, PrimaryId},
     },
-    store::quota::{Budget, Mode, Quota, Usage},
+    store::{
+        Target,
+        quota::{Budget, Mode, Quota, Usage},
+    },
 };
 
 /// Nanoseconds after which a report is sent even if little has changed, or if it cannot follow all of its records.
@@ -106,7 +109,7 @@ impl Reporter {
         let is_small = usage.offer.bytes <= usage.growth.abs_diff(self.reported.growth) * 2;
         if is_small || now.saturating_sub(self.sampled_at) >= OFFER_NS {
             let rules = memory::rules(store, &config.load(), clock.wall_ms());
-            usage.offer = store.offer(Some(self.quota.shards()), &rules, &mut self.dice);
+            usage.offer = store.offer(Target::Shards(self.quota.shards()), &rules, &mut self.dice);
             self.sampled_at = now;
         }
         wire::put_usage(out, &usage);

@@ -14,6 +14,7 @@ use super::{
     budgets::Grantor,
     pace::{self, Pace},
     read,
+    reads::Collector,
     sink::{Received, Sink},
     take_off,
     wire::{self, Kind, Message},
@@ -74,6 +75,8 @@ pub(super) async fn follow(
     let mut this = Follower::new(Arc::clone(&node), pace);
     let (mut input, mut since_yield) = (Vec::new(), 0);
     let (mut ack_timer, mut is_ack_delayed) = (pin!(tokio::time::sleep(ACK_DELAY)), false);
+    let mut collector = Collector::new();
+    let mut reads_timer = pin!(tokio::time::sleep_until(collector.due()));
     loop {
         tokio::select! {
             ready = stream.readable(), if !this.is_held_up && this.rests_until.is_none() => {
@@ -89,6 +92,10 @@ pub(super) async fn follow(
             () = this.budget_due.notified() => {}
             () = rest(this.rests_until), if this.rests_until.is_some() => this.rests_until = None,
             () = &mut ack_timer, if is_ack_delayed => (this.must_answer, is_ack_delayed) = (true, false),
+            () = &mut reads_timer => {
+                this.sink.share_reads(&mut collector);
+                reads_timer.as_mut().reset(collector.due());
+            }
         }
         let used = this.handle_input(&input)?;
         take_off(&mut input, used);

@@ -18,6 +18,7 @@ mod following;
 pub mod handoff;
 mod in_flight;
 mod pace;
+mod reads;
 mod shipper;
 pub mod sink;
 pub mod source;
@@ -34,7 +35,7 @@ use std::{
     time::Duration,
 };
 
-use ringfort_cluster::{Member, NodeId, ShardChange, Topology, Version};
+use ringfort_cluster::{Member, NodeId, ShardChange, ShardId, Step, Topology, Version};
 use smallvec::SmallVec;
 use tokio::{
     sync::{mpsc, watch},
@@ -53,6 +54,7 @@ use crate::{
     bus::{Bus, Purpose, Stream},
     node::Node,
     runtime::{lock::lock, outgoing::Outgoing, tasks, ticks},
+    store::Role,
     tls::Detached,
 };
 
@@ -128,6 +130,7 @@ impl Driver {
     async fn run(self: Rc<Self>, mut topology: watch::Receiver<Version>) {
         let mut look = tokio::time::interval_at(ticks::next(LOOK), LOOK);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut collector = reads::Collector::new();
         self.sync();
         loop {
             tokio::select! {
@@ -135,6 +138,9 @@ impl Driver {
                 _ = look.tick() => {
                     self.pump();
                     self.free_idle_buffers();
+                    if Instant::now() >= collector.due() {
+                        self.share_reads(&mut collector);
+                    }
                     self.regulate();
                     self.look();
                 }
@@ -154,6 +160,25 @@ impl Driver {
     /// Sends new records of the logs to the replicas, and behind them the reports that are due.
     fn pump(&self) {
         self.shipper.ship(self.handoff.borrow().is_sealing());
+    }
+
+    /// Sends the next part of the recent reads of this node's primaries to their replicas.
+    fn share_reads(&self, collector: &mut reads::Collector) {
+        let (topology, me) = (self.node.topology.load(), self.node.member());
+        let replicated =
+            topology.shards().filter(|(_, shard)| shard.primary == Some(me) && !shard.replicas.is_empty());
+        self.send_reads(
+            &collector.step(&self.node, replicated.map(|(id, _)| id), |core| core.role == Role::Primary),
+        );
+    }
+
+    fn send_reads(&self, batches: &[(ShardId, Vec<u8>)]) {
+        if !batches.is_empty() {
+            for link in self.links.borrow().values() {
+                link.with_source(|source| source.send_reads(batches));
+                link.wake.notify_one();
+            }
+        }
     }
 
     /// The replicas that have not answered for longer than a lease, although they had something to answer.
@@ -195,6 +220,11 @@ impl Driver {
         let stalled = self.stalled(&topology, now);
         let steps = self.handoff.borrow_mut().look(&self.node, &topology, &stalled, now);
         if !steps.is_empty() {
+            let switches = steps.iter().filter(|change| matches!(change.step, Step::Switch { .. }));
+            let last_reads = |change: &ShardChange| {
+                Some((change.shard, reads::before_handover(&self.node, change.shard)?))
+            };
+            self.send_reads(&switches.filter_map(last_reads).collect::<Vec<_>>());
             // The receiver lives as long as the node.
             let _ = self.ask.send(steps);
         }

@@ -6,7 +6,7 @@
 //! its shard has the role [`Role::Absent`].
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -16,13 +16,15 @@ use smallvec::SmallVec;
 
 use super::{
     apply::{Applier, KeyFinder},
+    reads::Collector,
+    source::OUT_LIMIT,
     staging::Staged,
     wire::{self, Kind, Message, put, version},
 };
 use crate::{
     node::Node,
     runtime::outgoing::Outgoing,
-    store::{Core, Role, Shard},
+    store::{Core, Role, Shard, clocks::Import},
 };
 
 /// How many messages are parsed before the first of them is handled, so that all of their keys can be prefetched.
@@ -56,6 +58,8 @@ pub struct Sink {
     scout: KeyFinder,
     /// Full syncs of shards whose old copy is kept. A primary sends one at a time.
     staged: BTreeMap<ShardId, Staged>,
+    /// The shards that this connection has fed at some time.
+    fed: BTreeSet<ShardId>,
 }
 
 impl Sink {
@@ -73,6 +77,7 @@ impl Sink {
             applier,
             scout: KeyFinder::default(),
             staged: BTreeMap::new(),
+            fed: BTreeSet::new(),
         }
     }
 
@@ -104,8 +109,11 @@ impl Sink {
             return Received::Nonsense;
         }
         let Some(mut shard) = node.store.try_lock(message.shard) else { return Received::Later };
-        if message.kind == Kind::Records {
-            self.handled += 1;
+        match message.kind {
+            Kind::Records => self.handled += 1,
+            // The last reads of a primary may arrive after the switch, so the epoch does not matter.
+            Kind::Reads | Kind::CopyClocks => return self.import_clocks(&shard, message),
+            _ => {}
         }
         if message.epoch < shard.core.epoch.max(shard.core.refuses_below) {
             let epoch = shard.core.epoch.max(shard.core.refuses_below);
@@ -214,11 +222,33 @@ impl Sink {
             | Kind::Usage
             | Kind::Progress
             | Kind::AckNow
+            | Kind::Reads
+            | Kind::CopyClocks
             | Kind::Applied => {
                 return Received::Nonsense;
             }
         }
         Received::Taken
+    }
+
+    fn import_clocks(&self, shard: &Shard, message: &Message<'_>) -> Received {
+        let is_sync = message.kind == Kind::CopyClocks && shard.core.fed_by == self.number;
+        let import = if is_sync { Import::Replace } else { Import::Merge };
+        let copy = self.staged.get(&message.shard).map_or(shard, Staged::shard);
+        copy.import_clocks(message.bytes, import, &self.node.access())
+            .map_or(Received::Nonsense, |()| Received::Taken)
+    }
+
+    /// Tells the primary the next part of the reads that its replicas on this node have answered.
+    pub(super) fn share_reads(&mut self, collector: &mut Collector) {
+        let has_room = self.out.len() < OUT_LIMIT;
+        let is_wanted = |core: &Core| has_room && core.role == Role::Replica && core.fed_by == self.number;
+        for (shard, batch) in collector.step(&self.node, self.fed.iter().copied(), is_wanted) {
+            put(
+                self.out.tail(),
+                &Message { kind: Kind::Reads, shard, epoch: Epoch(0), offset: Offset(0), bytes: &batch },
+            );
+        }
     }
 
     /// Keeps a staged copy beside the `old` one, or in its place if memory is short.
@@ -288,6 +318,7 @@ impl Sink {
             "only a complete copy is acknowledged"
         );
         assert!(core.epoch >= core.refuses_below, "a fenced epoch is never acknowledged");
+        self.fed.insert(core.id);
         let position = (core.id, core.epoch, core.log.end());
         match self.applied.last_mut() {
             Some(last) if last.0 == core.id => *last = position,

@@ -21,12 +21,13 @@ use super::{
     copying,
     flow::Flow,
     in_flight::InFlight,
+    reads,
     wire::{self, Kind, Message, put, put_pieces},
 };
 use crate::{
     node::Node,
     runtime::outgoing::Outgoing,
-    store::{Role, Shard, log, quota::Usage},
+    store::{Role, Shard, clocks::Import, copy::Position, log, quota::Usage},
 };
 
 /// How many bytes may wait to be sent to one node. Beyond that, logs and copies are not read any further.
@@ -72,6 +73,8 @@ pub struct Source {
     copying: Option<ShardId>,
     /// Whether that shard was written to since [`Source::go_on`] was last called.
     has_backlog: bool,
+    /// The first key of that shard whose clock is still to be sent; `None` if there is none.
+    next_clock: Option<Position>,
 }
 
 /// Shards that still have notes about a replica from an earlier connection, or from before the replica left the shard.
@@ -123,6 +126,7 @@ impl Source {
             flushed: 0,
             copying: None,
             has_backlog: false,
+            next_clock: None,
         }
     }
 
@@ -288,6 +292,12 @@ impl Source {
                 self.unheard.insert(id, (message.kind, message.epoch, offset));
                 self.hear(id, topology);
             }
+            Kind::Reads => {
+                let import = |shard: MutexGuard<'_, Shard>| {
+                    shard.import_clocks(message.bytes, Import::Relay, &self.node.access())
+                };
+                return self.node.store.try_lock_keys(id).is_none_or(|shard| import(shard).is_some());
+            }
             _ => return false,
         }
         true
@@ -408,6 +418,7 @@ impl Source {
         copying::begin(&mut shard, self.to, None);
         let end = shard.core.log.end();
         self.attach(&mut shard, end);
+        self.next_clock = (!self.follows_all && reads::are_shared(&node)).then(|| shard.first_position());
         drop(shard);
         self.followers.insert(id, Follower { state: State::Copying, ..follower });
         self.copying = Some(id);
@@ -619,12 +630,16 @@ impl Source {
                 flow.excuse_sync(&mut shard.core);
             }
         }
+        let clocks = self.copied_clocks(shard);
         drop(guard);
         if let Some(reporter) = &self.reporter {
             // The effects in the backlog were counted when they were written.
             node.store.quotas.charge(reporter.quota(), (records.len() - backlog) as i64);
         }
         self.send_copy_records(id, epoch, &records);
+        if !clocks.is_empty() {
+            self.say(Kind::CopyClocks, id, epoch, Offset(0), &clocks);
+        }
         if is_complete {
             self.say(Kind::CopyEnd, id, epoch, end, &[]);
             self.node.stats.copies.add(1);
@@ -632,6 +647,31 @@ impl Source {
             self.unfinished.remove(&id);
             if let Some(follower) = self.followers.get_mut(&id) {
                 (follower.state, follower.sent) = (State::Following, end);
+            }
+        }
+    }
+
+    /// The clocks of the keys that the copy has got since the last batch. Each part of a large value counts as a use on the
+    /// replica, so the clocks wait for the last part.
+    fn copied_clocks(&mut self, shard: &Shard) -> Vec<u8> {
+        let copy = shard.core.copies.0.iter().find(|copy| copy.to == self.to);
+        let Some(from) = self.next_clock.filter(|_| copy.is_none_or(|copy| copy.parts.is_empty())) else {
+            return Vec::new();
+        };
+        self.next_clock = copy.and_then(|copy| copy.at);
+        shard.export_clocks(from, self.next_clock, &self.node.access())
+    }
+
+    /// Sends the batches of clocks of those shards that the replica has. A congested link does without them.
+    pub(super) fn send_reads(&mut self, batches: &[(ShardId, Vec<u8>)]) {
+        if self.out.len() >= OUT_LIMIT {
+            return;
+        }
+        for (id, batch) in batches {
+            if let Some(&Follower { epoch, state: State::Copying | State::Following, .. }) =
+                self.followers.get(id)
+            {
+                self.say(Kind::Reads, *id, epoch, Offset(0), batch);
             }
         }
     }

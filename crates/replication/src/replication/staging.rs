@@ -31,6 +31,11 @@ impl Staged {
         self.epoch
     }
 
+    /// The data that was received so far.
+    pub(super) fn shard(&self) -> &Shard {
+        &self.shard
+    }
+
     /// Whether it may still replace the `old` copy. It was begun by connection number `sink`.
     pub(super) fn is_wanted(&self, old: &Core, sink: u64) -> bool {
         old.role == Role::Replica && old.fed_by == sink && self.epoch >= old.epoch.max(old.refuses_below)

@@ -76,11 +76,15 @@ pub enum Kind {
     /// Replica: I have handled this many [`Kind::Records`] of the connection, given as the offset. I have applied all of
     /// them, except for shards that I have denied or refused before this message.
     Applied = 17,
+    /// Both sides, from format 9 on: a batch of [clocks](crate::store::clocks) that reads have changed.
+    Reads = 18,
+    /// Primary, from format 9 on: a batch of the clocks of keys that the copy has received.
+    CopyClocks = 19,
 }
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        const ALL: [Kind; 17] = [
+        const ALL: [Kind; 19] = [
             Kind::Hello,
             Kind::Ask,
             Kind::Have,
@@ -98,6 +102,8 @@ impl Kind {
             Kind::Progress,
             Kind::AckNow,
             Kind::Applied,
+            Kind::Reads,
+            Kind::CopyClocks,
         ];
         ALL.get(usize::from(code).checked_sub(1)?).copied()
     }

@@ -144,7 +144,7 @@ fn read_pass(
                 match pass {
                     Pass::Live if is_expired => counts.expired += 1,
                     Pass::Reserved if !(is_expired && is_reserved(shard, &key.name)) => {}
-                    _ => put(shard, key, has_room, &mut counts, &mut records),
+                    _ => put(node, shard, key, has_room, &mut counts, &mut records),
                 }
             }
             Item::Fact(name, table) if name == TRANSACTIONS.as_bytes() && pass == Pass::Live => {
@@ -169,13 +169,13 @@ fn read_pass(
 }
 
 /// Appends the records that give a key its value, if the key is to be there.
-fn put(shard: &Shard, key: Key, has_room: bool, counts: &mut Counts, records: &mut Vec<u8>) {
+fn put(node: &Node, shard: &Shard, key: Key, has_room: bool, counts: &mut Counts, records: &mut Vec<u8>) {
     let Key { db, name, deadline, value } = key;
     let Some(db) = u8::try_from(db).ok().filter(|db| *db < DATABASES) else { return counts.unknown += 1 };
     if !shard.slots().contains(&shard.key(&name).slot) {
         return counts.elsewhere += 1;
     }
-    if !has_room {
+    if !has_room && !node.store.classes.ledger().rule().keeps(db, &name) {
         return counts.without_room += 1;
     }
     counts.loaded += 1;

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     control::{degradation::Cause, report::certificate_left, status},
     runtime::loops::Loop,
-    store::Policy,
+    store::{Policy, classes::ClassUsage},
     telemetry::{
         response_times::Histogram,
         stats::{Counter, Stats},
@@ -248,6 +248,41 @@ pub const METRICS: &[Metric] = &[
         "Keys in each non-empty database: in shards that this node serves (`primary`), and in its replicas \
          (`replica`).",
         keys,
+    ),
+    labelled(
+        "class_keys",
+        Kind::Gauge,
+        &["class"],
+        "Keys of a key class in shards that this node serves.",
+        |facts, out| each_class(facts, out, |class| class.keys),
+    ),
+    labelled(
+        "class_used_bytes",
+        Kind::Gauge,
+        &["class"],
+        "Memory of a key class, in primaries and replicas.",
+        |facts, out| each_class(facts, out, |class| class.bytes),
+    ),
+    labelled(
+        "class_limit_bytes",
+        Kind::Gauge,
+        &["class"],
+        "The share of a key class on this node; 0 if it has no `max`.",
+        |facts, out| each_class(facts, out, |class| class.max_bytes),
+    ),
+    labelled(
+        "class_evicted_keys_total",
+        Kind::Counter,
+        &["class"],
+        "Keys that were evicted from a key class.",
+        |facts, out| each_class(facts, out, |class| class.evicted),
+    ),
+    labelled(
+        "class_refused_writes_total",
+        Kind::Counter,
+        &["class"],
+        "Writes that were refused because a key class was above its share.",
+        |facts, out| each_class(facts, out, |class| class.refused),
     ),
     gauge("memory_used_bytes", "Memory in use, as counted against `maxmemory`.", |facts| {
         facts.node.memory.used(&facts.node.store) as f64
@@ -497,6 +532,12 @@ fn flag(is: bool) -> f64 {
 /// Bytes, where the system tells them.
 fn told(bytes: u64) -> Option<f64> {
     Some(bytes as f64).filter(|bytes| *bytes > 0.0)
+}
+
+fn each_class(facts: &Facts, out: &mut Samples<'_>, read: fn(&ClassUsage) -> u64) {
+    for class in facts.node.iter().flat_map(|facts| facts.node.store.classes.ledger().usage()) {
+        out.put(&[&class.name], read(&class) as f64);
+    }
 }
 
 fn node_info(facts: &Facts, out: &mut Samples<'_>) {

@@ -28,7 +28,7 @@ fn assert_caught(mistake: &'static str, mode: Mode, workload: Workload, severity
         replicas: 1,
         backlog: "64mb",
         saves: false,
-        policy: None,
+        policy: faults.contains(&FillMemory).then_some("allkeys-lru"),
         delay: 4,
         think_time: 20,
         has_large_values: false,
@@ -81,6 +81,7 @@ mistakes! {
     forget_moved_waiters: Queues, Gentle, [Drain, Join];
     drop_invalidation: Tracking, Gentle, [Jitter];
     repeat_messages: Messages, Gentle, [Reset];
+    evict_kept_keys: Counters, Gentle, [FillMemory];
     write_without_recall: HotKeys, Gentle, [Jitter];
     switch_without_recall: HotKeys, Gentle, [Drain, Join];
 }

@@ -12,6 +12,8 @@ use super::{faults::Kind, one_of, phases::Phase, workloads::Workload};
 /// The `maxmemory` of the runs that have one, in bytes.
 pub(super) const MAXMEMORY: usize = 2 << 20;
 
+const POLICIES: &[&str] = &["noeviction", "volatile-lru", "volatile-ttl", "allkeys-lru", "allkeys-lfu"];
+
 /// How much the faults of one episode may destroy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Severity {
@@ -67,7 +69,8 @@ pub(super) struct Setup {
     pub(super) replicas: usize,
     pub(super) backlog: &'static str,
     pub(super) saves: bool,
-    /// The eviction policy, if there is a memory limit. It never evicts keys with a history, which have no deadline.
+    /// The eviction policy, if there is a memory limit. It never evicts keys with a history: they have no deadline, and are
+    /// in a kept class under the `allkeys` policies.
     pub(super) policy: Option<&'static str>,
     pub(super) tcp_buffers: usize,
     /// The delay of healthy links, in milliseconds.
@@ -132,7 +135,7 @@ impl Setup {
             replicas: one_of(random, &[0, 1, 1, 1, 1, 2, 2]),
             backlog: one_of(random, &["32kb", "256kb", "64mb"]),
             saves: random.u8(..4) == 0 || faults.contains(&Kind::StopAll),
-            policy: limits_memory.then_some(one_of(random, &["noeviction", "volatile-lru", "volatile-ttl"])),
+            policy: limits_memory.then_some(one_of(random, POLICIES)),
             tcp_buffers: one_of(random, &[16 << 10, 128 << 10, 1 << 20]),
             delay: one_of(random, &[0, 0, 1, 4]),
             think_time: one_of(random, &[20, 50, 120]),
@@ -209,7 +212,12 @@ impl Setup {
                      --zset-max-listpack-entries 4 --list-max-listpack-size 4 --stream-node-max-entries 4";
         }
         let save = ["--save", "2 1"].into_iter().filter(|_| self.saves);
-        line.split(' ').chain(save).map(String::from).collect()
+        let classes = match self.policy {
+            Some("allkeys-lru") => "cache prefix=filler:; default keep",
+            Some("allkeys-lfu") => "cache prefix=filler: max=50%; default keep",
+            _ => "",
+        };
+        line.split(' ').chain(["--key-classes", classes]).chain(save).map(String::from).collect()
     }
 }
 

@@ -4,6 +4,7 @@ mod backpressure;
 mod clean;
 mod cuts;
 mod disks;
+mod eviction;
 mod fencing;
 mod heartbeats;
 mod liveness;

@@ -33,7 +33,6 @@ use super::{
     heap::Content,
     key::Key,
     log::put_record,
-    s3fifo::Admission,
     shard::{Core, Place, Role, SPOT, Shard},
     trash::Dropped,
     undo::{Journal, Large, Tracked, track},
@@ -147,7 +146,7 @@ impl<'a> Db<'a> {
     #[inline]
     pub fn read(&self, key: Key<'_>) -> Option<Value<'_>> {
         let entry = self.looked_up(key)?;
-        self.access.touch(&entry.spot.clock);
+        self.shard(key).core.note_read(key.slot, &entry.spot.clock, &self.access);
         Some(entry.value())
     }
 
@@ -163,13 +162,13 @@ impl<'a> Db<'a> {
     }
 
     fn peek_at<'s>(&'s self, key: Key<'_>, entry: Entry<'s>) -> Peek<'s> {
-        Peek { entry, access: self.access, admission: &self.shard(key).core.admission }
+        Peek { entry, access: self.access, core: &self.shard(key).core, slot: key.slot }
     }
 
     /// Copies the value of a key, to be [put](Edit::put_back) elsewhere.
     pub fn copy(&self, key: Key<'_>) -> Option<Taken> {
         let entry = self.looked_up(key)?;
-        self.access.touch(&entry.spot.clock);
+        self.shard(key).core.note_read(key.slot, &entry.spot.clock, &self.access);
         let content = match entry.value() {
             Value::Str(bytes) => Owned::Small(Encoding::Str, bytes.into()),
             Value::Packed(encoding, bytes) => Owned::Small(encoding, bytes.into()),
@@ -272,7 +271,17 @@ impl<'a> Db<'a> {
         let shard = &mut *self.locked.shards[index];
         let (place, access, lookups) = (shard.lookup(db, key), self.access, &self.lookups);
         let over = place.map_or(Expiry::No, |place| shard.entry(db, place).over(self.now));
-        let mut edit = Edit { shard, db, key, place, access, lookups, noted: false, memory: None };
+        let mut edit = Edit {
+            shard,
+            db,
+            key,
+            place,
+            access,
+            lookups,
+            noted: false,
+            is_used: false.into(),
+            memory: None,
+        };
         if over != Expiry::No && edit.remove() {
             edit.log(&[b"DEL", key.bytes]);
             edit.shard.core.count_expired(over);
@@ -299,9 +308,7 @@ impl<'a> Db<'a> {
 
     /// Appends an effect on one key to its shard's log.
     pub fn log(&mut self, key: Key<'_>, effect: &[&[u8]]) {
-        let index = self.locked.index(key.slot);
-        let db = self.number;
-        self.locked.shards[index].core.log_effect(db, Some(key), effect.iter().copied());
+        self.log_command(key, effect.iter().copied());
     }
 
     /// Appends a command, as it came, to the log of its only key.
@@ -312,13 +319,16 @@ impl<'a> Db<'a> {
     ) {
         let index = self.locked.index(key.slot);
         let db = self.number;
+        self.locked.shards[index].note_modified(db, key, &self.access);
         self.locked.shards[index].core.log_effect(db, Some(key), command);
     }
 
     /// Like [`Db::log_command`], but copies the command's encoding if it has one.
     #[inline]
     pub fn log_args(&mut self, key: Key<'_>, args: Args<'_>) {
-        let core = &mut self.locked.shards[self.locked.index(key.slot)].core;
+        let shard = &mut *self.locked.shards[self.locked.index(key.slot)];
+        shard.note_modified(self.number, key, &self.access);
+        let core = &mut shard.core;
         match args.encoding() {
             Some(command) if core.copies.is_empty() => {
                 let start = core.log.end();
@@ -365,7 +375,8 @@ impl Core {
 pub struct Peek<'s> {
     entry: Entry<'s>,
     access: Access,
-    admission: &'s Admission,
+    core: &'s Core,
+    slot: u16,
 }
 
 impl<'s> Peek<'s> {
@@ -383,7 +394,7 @@ impl<'s> Peek<'s> {
     pub fn idle_ms(&self) -> u64 {
         let clock = self.entry.spot.clock.get();
         match self.access.turn {
-            Some(_) => self.admission.idle_ms(clock, self.access.now),
+            Some(_) => self.core.admission.idle_ms(clock, self.access.now),
             None => self.access.idle_ms(clock),
         }
     }
@@ -400,7 +411,13 @@ impl<'s> Peek<'s> {
 
     /// Marks it as used now: for TOUCH.
     pub fn touch(&self) {
-        self.access.touch(&self.entry.spot.clock);
+        self.core.note_read(self.slot, &self.entry.spot.clock, &self.access);
+    }
+
+    /// Counts reads that another node has answered.
+    pub fn count_reads(&self, reads: u32) {
+        let clock = &self.entry.spot.clock;
+        self.core.set_unshared(self.slot, clock, self.access.after_uses(clock.get(), reads));
     }
 }
 
@@ -456,6 +473,8 @@ pub struct Edit<'s, 'k> {
     lookups: &'s Lookups,
     /// Whether the change was noted for requests that wait for the key.
     noted: bool,
+    /// Whether this edit was counted as a use of the key.
+    is_used: Cell<bool>,
     /// What a long string may keep instead of being copied.
     memory: Option<&'k Bytes>,
 }
@@ -466,6 +485,9 @@ impl<'k> Edit<'_, 'k> {
         self.lookups.count(self.place.is_some());
         if self.place.is_none() && self.shard.core.role == Role::Primary {
             self.shard.core.missed(self.db, self.key);
+        }
+        if let Some(place) = self.place.filter(|_| !self.is_used.replace(true)) {
+            self.shard.core.note_read(self.key.slot, &self.shard.spot(self.db, place).clock, &self.access);
         }
         self.value()
     }
@@ -568,7 +590,7 @@ impl<'k> Edit<'_, 'k> {
             }
             Value::Shared(bytes) => self.splice_string(bytes.to_vec(), cut, with),
             _ => {
-                self.access.touch(&entry.spot.clock);
+                self.note_use(place);
                 self.shard.splice(self.db, place, cut, with);
             }
         }
@@ -581,7 +603,7 @@ impl<'k> Edit<'_, 'k> {
     pub(super) fn splice_run(&mut self, cut: Range<usize>, with: &[&[u8]], count: usize) {
         self.mark();
         let place = self.occupied();
-        self.access.touch(&self.shard.spot(self.db, place).clock);
+        self.note_use(place);
         self.shard.splice_run(self.db, place, cut, with, count);
     }
 
@@ -606,7 +628,7 @@ impl<'k> Edit<'_, 'k> {
 
     fn change_in_place<T: Large, R>(&mut self, change: impl FnOnce(&mut Tracked<'_, T>) -> R) -> Option<R> {
         let place = self.occupied();
-        self.access.touch(&self.shard.spot(self.db, place).clock);
+        self.note_use(place);
         let is_recording = self.shard.core.tracks(self.db, self.key);
         let change = |object: &mut Object| Some(track(T::of(object)?, is_recording, change));
         let (result, inverses) =
@@ -656,6 +678,7 @@ impl<'k> Edit<'_, 'k> {
     pub fn set_deadline(&mut self, deadline: Option<u64>) {
         if let Some(place) = self.place {
             self.mark();
+            self.note_use(place);
             self.shard.set_deadline(self.db, place, deadline);
         }
     }
@@ -703,8 +726,7 @@ impl<'k> Edit<'_, 'k> {
         self.mark();
         self.place = None;
         let entry = self.shard.entry(self.db, place);
-        let (clock, deadline, small) =
-            (entry.spot.clock.get(), entry.deadline(), Owned::small(entry.value()));
+        let (clock, deadline, small) = (self.note_use(place), entry.deadline(), Owned::small(entry.value()));
         let content = match self.shard.remove(self.db, place) {
             Some(object) if self.shard.core.tracks(self.db, self.key) => {
                 let copy = object.clone();
@@ -749,11 +771,13 @@ impl<'k> Edit<'_, 'k> {
 
     /// Appends an effect on this key to its shard's log. The command returns [`super::super::commands::Done::Logged`].
     pub fn log(&mut self, effect: &[&[u8]]) {
+        self.shard.note_modified(self.db, self.key, &self.access);
         self.shard.core.log_effect(self.db, Some(self.key), effect.iter().copied());
     }
 
     /// Appends an effect on this key to its shard's log. Takes the effect as the arguments of a command.
     pub fn log_args(&mut self, effect: Args<'_>) {
+        self.shard.note_modified(self.db, self.key, &self.access);
         self.shard.core.log_effect(self.db, Some(self.key), effect.iter());
     }
 
@@ -765,13 +789,22 @@ impl<'k> Edit<'_, 'k> {
     /// The clock for the key's new entry. A key that gets another value keeps its clock, on which this use is marked.
     fn clock(&self) -> u32 {
         match self.place {
-            None => self.access.fresh(|| self.shard.core.admission.has_given_up(self.key.hash)),
-            Some(place) => {
-                let clock = &self.shard.spot(self.db, place).clock;
-                self.access.touch(clock);
-                clock.get()
+            None => {
+                self.is_used.set(true);
+                self.access.fresh(|| self.shard.core.admission.has_given_up(self.key.hash))
             }
+            Some(place) => self.note_use(place),
         }
+    }
+
+    /// Counts this edit as one use of the key, and returns the key's clock.
+    #[inline]
+    fn note_use(&self, place: Place) -> u32 {
+        let clock = &self.shard.spot(self.db, place).clock;
+        if !self.is_used.replace(true) {
+            clock.set(self.access.after_use(clock.get()));
+        }
+        clock.get()
     }
 
     fn occupied(&self) -> Place {

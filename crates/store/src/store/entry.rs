@@ -1,8 +1,7 @@
 //! One key with its value, as the store sees it: its [`Spot`] in a table and its item in the [heap](super::heap).
 
-use std::cell::Cell;
-
 use super::{
+    clocks::Clock,
     feed::By,
     heap::{At, Heap},
     item::Item,
@@ -19,12 +18,12 @@ pub(super) struct Spot {
     /// Where its item is.
     pub(super) at: At,
     /// When it was last used, or how often: see [`super::evict`].
-    pub(super) clock: Cell<u32>,
+    pub(super) clock: Clock,
 }
 
 impl Spot {
     pub(super) fn new(hash: u32, at: At, clock: u32) -> Self {
-        Self { hash, at, clock: Cell::new(clock) }
+        Self { hash, at, clock: Clock::new(clock) }
     }
 }
 

@@ -1,13 +1,12 @@
 //! Eviction policies: which keys to evict when memory is short, and the clocks of entries that decide it.
 //!
-//! Every entry has a clock of 32 bits. Under an LRU policy it is the time of the last use in ticks of [`TICK_MS`];
-//! under an LFU policy, as in Redis, a logarithmic counter (low 8 bits) and the minute of its last decay (upper 24);
+//! Every entry has a clock of 31 bits. Under an LRU policy it is the time of the last use in ticks of [`TICK_MS`],
+//! and under an LRM policy that of the last logged change;
+//! under an LFU policy, as in Redis, a logarithmic counter (low 8 bits) and the minute of its last decay (upper 23);
 //! under `s3fifo`, what [`super::s3fifo`] describes. After a change of the policy, clocks of another kind are replaced
 //! when their keys are next used.
 
-use std::cell::Cell;
-
-use super::s3fifo;
+use super::{clocks::MASK, s3fifo};
 
 /// Resolution of the LRU clock in milliseconds: with the whole second that Redis uses, a fast replay of real traces
 /// loses up to four points of hit ratio.
@@ -15,6 +14,15 @@ pub const TICK_MS: u64 = 50;
 
 /// The counter of a new key: high enough that the key is not the first to be evicted.
 const LFU_NEW: u8 = 5;
+
+/// A clock may be this many of its units ahead of the present, because threads and nodes read the time at different moments.
+const AHEAD: u32 = 1 << 12;
+
+/// The time from a clock to `now`, in the clock's unit. The lowest `counter_bits` of the clock are no part of its time.
+#[inline]
+pub(super) fn elapsed(clock: u32, now: u32, counter_bits: u8) -> u32 {
+    (now.wrapping_sub(clock >> counter_bits).wrapping_add(AHEAD) & MASK >> counter_bits).saturating_sub(AHEAD)
+}
 
 /// Which keys are evicted, and in what order: the setting `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +34,10 @@ pub enum Policy {
     AllKeysLru,
     /// Keys with a deadline, least recently used first.
     VolatileLru,
+    /// Any key, least recently modified first.
+    AllKeysLrm,
+    /// Keys with a deadline, least recently modified first.
+    VolatileLrm,
     /// Any key, least frequently used first.
     AllKeysLfu,
     /// Keys with a deadline, least frequently used first.
@@ -43,10 +55,12 @@ pub enum Policy {
 }
 
 impl Policy {
-    const NAMES: [(&str, Self); 10] = [
+    const NAMES: [(&str, Self); 12] = [
         ("noeviction", Self::NoEviction),
         ("allkeys-lru", Self::AllKeysLru),
         ("volatile-lru", Self::VolatileLru),
+        ("allkeys-lrm", Self::AllKeysLrm),
+        ("volatile-lrm", Self::VolatileLrm),
         ("allkeys-lfu", Self::AllKeysLfu),
         ("volatile-lfu", Self::VolatileLfu),
         ("allkeys-random", Self::AllKeysRandom),
@@ -77,6 +91,12 @@ impl Policy {
         matches!(self, Self::AllKeysLfu | Self::VolatileLfu)
     }
 
+    /// Whether only changes count as uses.
+    #[inline]
+    pub fn is_lrm(self) -> bool {
+        matches!(self, Self::AllKeysLrm | Self::VolatileLrm)
+    }
+
     /// Whether keys are chosen at random.
     pub fn is_random(self) -> bool {
         matches!(self, Self::AllKeysRandom | Self::VolatileRandom)
@@ -93,6 +113,7 @@ impl Policy {
         matches!(
             self,
             Self::VolatileLru
+                | Self::VolatileLrm
                 | Self::VolatileLfu
                 | Self::VolatileRandom
                 | Self::VolatileTtl
@@ -108,6 +129,8 @@ pub struct Access {
     pub now: u64,
     /// Whether entries count how often they are used.
     pub lfu: bool,
+    /// Whether only logged changes count as uses.
+    pub lrm: bool,
     /// Redis' `lfu-log-factor`.
     pub log_factor: u8,
     /// Redis' `lfu-decay-time`, in minutes.
@@ -131,7 +154,7 @@ impl Access {
 
     /// The LRU clock of an entry that was last used this many milliseconds ago.
     pub(super) fn idle_since(&self, ms: u64) -> u32 {
-        self.tick().wrapping_sub(u32::try_from(ms / TICK_MS).unwrap_or(u32::MAX))
+        self.tick().wrapping_sub((ms / TICK_MS).min((MASK - AHEAD).into()) as u32) & MASK
     }
 
     /// The LFU clock of an entry whose counter is `frequency`.
@@ -139,60 +162,109 @@ impl Access {
         self.minute() << 8 | u32::from(frequency)
     }
 
-    /// Marks a use.
+    /// A clock after one more use.
     #[inline]
-    pub(super) fn touch(&self, clock: &Cell<u32>) {
-        if self.silent {
-            return;
+    pub(super) fn after_use(&self, clock: u32) -> u32 {
+        match self.turn {
+            _ if self.silent || self.lrm => clock,
+            Some(now) => s3fifo::after_use(clock, now),
+            None if self.lfu => self.used(self.raised(self.frequency(clock))),
+            None => self.tick(),
         }
-        if let Some(now) = self.turn {
-            return s3fifo::touch(clock, now);
+    }
+
+    /// A clock after this many uses at once.
+    pub(super) fn after_uses(&self, clock: u32, uses: u32) -> u32 {
+        if !self.lfu || self.silent {
+            return self.after_use(clock);
         }
-        clock.set(if self.lfu {
-            self.minute() << 8 | u32::from(self.raised(self.frequency(clock.get())))
-        } else {
-            self.tick()
-        });
+        let (mut counter, mut left) = (self.frequency(clock), u64::from(uses));
+        while counter < u8::MAX && left >= self.odds(counter) {
+            (counter, left) = (counter + 1, left - self.odds(counter));
+        }
+        let rises = (u64::from(self.dice) * self.odds(counter)) >> 32 < left;
+        self.used(counter.saturating_add(rises.into()))
+    }
+
+    /// How many low bits of a clock hold its counter. This identifies the kind of clock.
+    pub(super) fn counter_bits(&self) -> u8 {
+        self.layout().0
+    }
+
+    /// [`Access::counter_bits`], and the present time in the unit of the clocks.
+    fn layout(&self) -> (u8, u32) {
+        match self.turn {
+            Some(now) => (s3fifo::COUNT_BITS, now),
+            None if self.lfu => (8, self.minute()),
+            None => (0, self.tick()),
+        }
+    }
+
+    /// A clock with the time since the last use in place of the time of that use.
+    pub(super) fn age(&self, clock: u32) -> u32 {
+        let (bits, now) = self.layout();
+        elapsed(clock, now, bits) << bits | clock & !(u32::MAX << bits)
+    }
+
+    /// The inverse of [`Access::age`].
+    pub(super) fn clock_of_age(&self, age: u32) -> u32 {
+        let (bits, now) = self.layout();
+        (now.wrapping_sub(age >> bits) << bits | age & !(u32::MAX << bits)) & MASK
+    }
+
+    /// Combines the clocks that two copies have for one key.
+    pub(super) fn merged(&self, ours: u32, theirs: u32) -> u32 {
+        if self.lfu {
+            // A counter decays from its own time on, so the two stay together.
+            return std::cmp::min_by_key(ours, theirs, |clock| self.disuse(*clock));
+        }
+        let time = u32::MAX << self.counter_bits();
+        let later = std::cmp::min_by_key(ours, theirs, |clock| self.age(*clock));
+        later & time | (ours & !time).max(theirs & !time)
     }
 
     /// Milliseconds since the last use, by an LRU clock.
     pub(super) fn idle_ms(&self, clock: u32) -> u64 {
-        u64::from(self.tick().wrapping_sub(clock)) * TICK_MS
+        u64::from(elapsed(clock, self.tick(), 0)) * TICK_MS
     }
 
     /// The counter of an LFU clock after its decay.
     pub(super) fn frequency(&self, clock: u32) -> u8 {
-        let passed = self.minute().wrapping_sub(clock >> 8) & 0x00ff_ffff;
+        let passed = elapsed(clock, self.minute(), 8);
         let periods = if self.decay_minutes == 0 { 0 } else { passed / u32::from(self.decay_minutes) };
         (clock as u8).saturating_sub(periods.min(255) as u8)
     }
 
     /// Milliseconds since the last use, by an LFU clock, in whole minutes.
     pub(super) fn lfu_idle_ms(&self, clock: u32) -> u64 {
-        u64::from(self.minute().wrapping_sub(clock >> 8) & 0x00ff_ffff) * 60_000
+        u64::from(elapsed(clock, self.minute(), 8)) * 60_000
     }
 
     /// The order of eviction by an LFU clock, the greatest value first: the lowest counter, and among equal ones the
     /// oldest use.
     pub(super) fn disuse(&self, clock: u32) -> u64 {
-        let passed = self.minute().wrapping_sub(clock >> 8) & 0x00ff_ffff;
+        let passed = elapsed(clock, self.minute(), 8);
         u64::from(u8::MAX - self.frequency(clock)) << 32 | u64::from(passed)
     }
 
     /// The counter after one more use: the higher it is, the rarer it rises.
     fn raised(&self, counter: u8) -> u8 {
-        let above = u32::from(counter.saturating_sub(LFU_NEW));
-        let odds = u64::from(above * u32::from(self.log_factor) + 1);
-        let rises = u64::from(self.dice) * odds <= u64::from(u32::MAX);
+        let rises = u64::from(self.dice) * self.odds(counter) <= u64::from(u32::MAX);
         counter.saturating_add(u8::from(rises))
     }
 
-    fn tick(&self) -> u32 {
-        (self.now / TICK_MS) as u32
+    /// The mean number of uses that raise this counter by one.
+    fn odds(&self, counter: u8) -> u64 {
+        u64::from(counter.saturating_sub(LFU_NEW)) * u64::from(self.log_factor) + 1
+    }
+
+    #[inline]
+    pub(super) fn tick(&self) -> u32 {
+        (self.now / TICK_MS) as u32 & MASK
     }
 
     fn minute(&self) -> u32 {
-        (self.now / 60_000) as u32 & 0x00ff_ffff
+        (self.now / 60_000) as u32 & MASK >> 8
     }
 }
 
@@ -224,9 +296,8 @@ mod tests {
 
     #[test]
     fn a_use_under_lfu_counts_from_the_decayed_counter() {
-        let clock = Cell::new(1_000 << 8 | 7);
-        Access { dice: u32::MAX, ..lfu(1_004) }.touch(&clock);
-        assert_eq!(clock.get(), 1_004 << 8 | 6);
+        let clock = Access { dice: u32::MAX, ..lfu(1_004) }.after_use(1_000 << 8 | 7);
+        assert_eq!(clock, 1_004 << 8 | 6);
     }
 
     #[test]
@@ -243,7 +314,7 @@ mod tests {
         for ms in [0, TICK_MS, 3_600_000] {
             assert_eq!(access.idle_ms(access.idle_since(ms)), ms);
         }
-        assert_eq!(access.idle_ms(access.idle_since(u64::MAX)), u64::from(u32::MAX) * TICK_MS);
+        assert_eq!(access.idle_ms(access.idle_since(u64::MAX)), u64::from(MASK - AHEAD) * TICK_MS);
         assert_eq!(lfu(1_000).frequency(lfu(1_000).used(200)), 200);
     }
 

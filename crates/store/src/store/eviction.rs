@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 
 use super::{
     Key, Probe, Store,
+    classes::Ledger,
     database::Database,
     entry::Spot,
     evict::{Access, Policy},
@@ -26,9 +27,9 @@ use super::{
     heap::At,
     ordered::Item,
     s3fifo,
-    sample::Sample,
+    sample::{Sample, draw_shards},
     shard::{Place, Role, SPOT, Shard},
-    shard_set::ShardSet,
+    victims::{Target, Victims},
 };
 use crate::env::random::Dice;
 
@@ -123,7 +124,9 @@ impl Candidate {
     fn rank(&self, rules: &Rules) -> u64 {
         match rules.policy {
             Policy::NoEviction | Policy::AllKeysRandom | Policy::VolatileRandom => 0,
-            Policy::AllKeysLru | Policy::VolatileLru => rules.access.idle_ms(self.clock),
+            Policy::AllKeysLru | Policy::VolatileLru | Policy::AllKeysLrm | Policy::VolatileLrm => {
+                rules.access.idle_ms(self.clock)
+            }
             Policy::AllKeysLfu | Policy::VolatileLfu => rules.access.disuse(self.clock),
             Policy::VolatileTtl => u64::MAX - self.deadline.unwrap_or(u64::MAX),
             Policy::AllKeysS3Fifo | Policy::VolatileS3Fifo => {
@@ -151,29 +154,19 @@ impl Candidate {
 }
 
 impl Evictor {
-    /// Evicts one key. Shards that are locked, by this thread or another one, are passed over.
-    pub fn evict(&mut self, store: &Store, rules: &Rules, dice: &mut Dice) -> Eviction {
-        self.evict_among(store, None, rules, dice)
-    }
-
-    /// Evicts one key of these shards, or of any. An evictor must always be used for the same set.
-    pub(super) fn evict_among(
-        &mut self,
-        store: &Store,
-        among: Option<&ShardSet>,
-        rules: &Rules,
-        dice: &mut Dice,
-    ) -> Eviction {
+    /// Evicts one key of a target. Shards that are locked, by this thread or another one, are passed over. An evictor must
+    /// always be used for the same target.
+    pub fn evict(&mut self, store: &Store, target: Target<'_>, rules: &Rules, dice: &mut Dice) -> Eviction {
         if self.policy != rules.policy {
             *self = Self { policy: rules.policy, ..Self::default() };
         }
-        if self.chosen.is_empty() && !self.choose(store, among, rules, dice) {
+        if self.chosen.is_empty() && !self.choose(store, target, rules, dice) {
             return Eviction::Nothing;
         }
         while let Some(best) = self.chosen.pop() {
             let Some(mut shard) = store.try_lock(best.shard) else { continue };
             let before = shard.core.used;
-            if shard.evict(&best, rules.policy) {
+            if shard.evict(&best, rules.policy, &store.classes.ledger(), target) {
                 let logged = shard.core.log.is_kept();
                 if logged {
                     store.grown.add(best.shard);
@@ -205,31 +198,31 @@ impl Evictor {
     }
 
     /// Chooses the next keys to go. Returns `false` if no key may be evicted.
-    fn choose(&mut self, store: &Store, among: Option<&ShardSet>, rules: &Rules, dice: &mut Dice) -> bool {
+    fn choose(&mut self, store: &Store, target: Target<'_>, rules: &Rules, dice: &mut Dice) -> bool {
         if rules.policy == Policy::NoEviction {
             return false;
         }
         let samples = if rules.policy.is_random() { 1 } else { rules.samples };
-        // A shard on which a command runs is left for the next time.
-        let lock = |id| store.try_lock(id).filter(|shard| shard.core.role == Role::Primary);
+        let volatile = rules.policy.is_volatile();
         let (mut shown, mut count) = (0, 1);
         // Where values are large, one shard has too few keys to choose from.
         for look in 0..samples.min(DRAWN) {
             if self.drawn.is_empty() {
-                store.outlines.draw::<DRAWN>(rules.policy.is_volatile(), among, dice, &mut self.drawn);
-            }
-            if self.drawn.is_empty() && look == 0 {
-                return false;
+                let ledger = store.classes.ledger();
+                let weights = store.victims_by_shard(&ledger, volatile, target);
+                if draw_shards::<DRAWN>(weights, dice, &mut self.drawn) == 0 && look == 0 {
+                    return false;
+                }
             }
             if self.drawn.is_empty() || shown >= samples {
                 break;
             }
             // They are in order, and the same one may have been drawn several times.
             let id = self.drawn.swap_remove(dice.roll() as usize % self.drawn.len());
-            if let Some(mut shard) = lock(id) {
-                shard.prepare_sampling(rules.policy.is_volatile());
+            // A shard on which a command runs is left for the next time.
+            if let Some((shard, victims)) = store.lock_for_sampling(id, volatile, target) {
                 count = if shard.core.keys >= MANY_KEYS { CHOSEN } else { CHOSEN / 2 };
-                shown += self.look_at(&shard, samples * count, rules, &mut || dice.roll());
+                shown += self.look_at(&shard, victims, samples * count, rules, &mut || dice.roll());
             }
         }
         self.take_best((shown / samples).clamp(1, count), rules, || dice.roll());
@@ -243,6 +236,7 @@ impl Evictor {
     fn look_at(
         &mut self,
         shard: &Shard,
+        victims: Victims,
         samples: usize,
         rules: &Rules,
         random: &mut impl FnMut() -> u64,
@@ -250,9 +244,13 @@ impl Evictor {
         let id = shard.core.id;
         if let (Policy::AllKeysS3Fifo, Some(now)) = (rules.policy, rules.access.turn) {
             let mut run = SmallVec::<[_; 256]>::new();
-            shard.neighbours(NEIGHBOURS * samples, random, |sample| {
-                run.push((s3fifo::rank(sample.spot.clock.get(), now, None), sample));
-            });
+            let rank = |sample: Sample<'_>| s3fifo::rank(sample.spot.clock.get(), now, None);
+            let add = |sample| run.push((rank(sample), sample));
+            if shard.core.has_only(victims) {
+                shard.neighbours(NEIGHBOURS * samples, random, add);
+            } else {
+                shard.sample_keys(victims, NEIGHBOURS * samples, random, add);
+            }
             // Only for the best of them is it worth looking up their size.
             let shown = run.len();
             keep_best(&mut run, samples);
@@ -261,7 +259,7 @@ impl Evictor {
             shown.div_ceil(NEIGHBOURS)
         } else {
             let mut shown = 0;
-            shard.sample_keys(rules.policy.is_volatile(), samples, random, |sample| {
+            shard.sample_keys(victims, samples, random, |sample| {
                 self.pool.push(Candidate::new(id, sample, rules.policy));
                 shown += 1;
             });
@@ -306,7 +304,7 @@ where
 
 impl Shard {
     /// Removes the candidate and logs that, unless it was used, changed or removed since. Returns whether it did.
-    fn evict(&mut self, candidate: &Candidate, policy: Policy) -> bool {
+    fn evict(&mut self, candidate: &Candidate, policy: Policy, ledger: &Ledger, target: Target<'_>) -> bool {
         let Candidate { db, slot, hash, deadline, .. } = *candidate;
         if self.core.role != Role::Primary || self.core.is_held(hash) {
             return false;
@@ -322,6 +320,13 @@ impl Shard {
         if is_undated || deadline.is_some() && entry.deadline() != deadline {
             return false;
         }
+        // The candidate may be older than the rule.
+        if let Some(class) = ledger.rule().class_of(db, entry.key()) {
+            if Victims::new(false, ledger.rule(), target).spared.contains(class) {
+                return false;
+            }
+            ledger.count_eviction(class);
+        }
         self.core.log_removal(db, slot, &entry, By::Eviction);
         let object = self.remove(db, place);
         self.core.drop_later(object);
@@ -334,7 +339,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::store::{Db, Encoding, Locked, log};
+    use crate::store::{Db, Encoding, Locked, classes::KeyClasses, log};
 
     const NOW: u64 = 1_700_000_000_000;
 
@@ -384,7 +389,7 @@ mod tests {
         }
 
         fn evict(&mut self) -> Eviction {
-            self.evictor.evict(&self.store, &self.rules, &mut self.dice)
+            self.evictor.evict(&self.store, Target::Node, &self.rules, &mut self.dice)
         }
 
         /// Evicts this many of the keys with the numbers from 0 to `of`, and returns the numbers of those that are
@@ -419,6 +424,29 @@ mod tests {
         assert!((0..100).all(|i| left.contains(&i)), "read last, so kept");
         let old = left.range(100..500).count();
         assert!(old < 60, "of the 400 oldest, {old} outlived younger ones");
+    }
+
+    #[test]
+    fn a_new_rule_protects_keys_that_were_chosen_already() {
+        for policy in
+            Policy::names().filter_map(Policy::from_name).filter(|policy| *policy != Policy::NoEviction)
+        {
+            let mut bench = Bench::new(policy);
+            bench.rules.access.turn = policy.is_s3fifo().then_some(1);
+            (0..2_000).for_each(|i| bench.set(&format!("k{i}"), Some(NOW + 1_000)));
+            let kept = bench.left_after(1, 2_000);
+            (0..40).for_each(|i| bench.set(&format!("cache{i}"), Some(NOW + 2_000)));
+            bench.store.set_classes(&KeyClasses::parse("jobs prefix=k keep").unwrap().into());
+
+            assert!((0..200).any(|_| bench.evict() == Eviction::Nothing), "{policy:?}");
+            assert!(kept.iter().all(|i| bench.has(&format!("k{i}"))), "{policy:?}");
+            let usage = bench.store.classes.ledger().usage();
+            assert_eq!(
+                Vec::from_iter(usage.iter().map(|class| (class.keys, class.evicted))),
+                [(1_999, 0), (0, 40)]
+            );
+            assert_eq!(bench.store.offer(Target::Node, &bench.rules, &mut bench.dice).bytes, 0);
+        }
     }
 
     #[test]

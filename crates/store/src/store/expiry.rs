@@ -17,7 +17,7 @@ use super::{
     heap::Heap,
     key::Key,
     ordered::{Item, Sweep},
-    shard::{Core, DATABASES, SPOT, Shard},
+    shard::{Core, DATABASES, Shard},
     sizes::Histogram,
     value::Object,
 };
@@ -142,7 +142,8 @@ impl Expired<'_> {
     /// any.
     fn take_fields(&mut self, spot: &Spot) -> bool {
         let (core, db) = (&mut *self.core, self.db);
-        let (before, class) = (self.heap.weight(spot.at), Entry::new(spot, self.heap).size_class());
+        let entry = Entry::new(spot, self.heap);
+        let (before, class) = (entry.footprint(), entry.size_class());
         let Some(Object::Hash(hash)) = self.heap.object_mut(spot.at) else { return false };
         let gone = hash.take_due(self.now, *self.fields);
         if gone.is_empty() {
@@ -150,7 +151,8 @@ impl Expired<'_> {
         }
         *self.fields -= gone.len();
         let entry = Entry::new(spot, self.heap);
-        core.charge(db, before, entry.heap_bytes());
+        let at = Position { slot: self.slot, db, hash: spot.hash() };
+        core.account(at, entry.key(), Some(before), Some(entry.footprint()));
         self.sizes.change(class, entry.size_class());
         core.count_expired(Expiry::Fields(gone.len()));
         let key = key_of(&entry, self.slot);
@@ -201,10 +203,9 @@ impl Sweep<Spot> for Expired<'_> {
     fn takes(&mut self, spot: Spot) {
         let (core, db) = (&mut *self.core, self.db);
         let entry = Entry::new(&spot, self.heap);
-        core.charge(db, entry.heap_bytes() + SPOT, 0);
-        core.keys -= 1;
         self.sizes.remove(entry.size_class());
-        core.count_deadline(Position { slot: self.slot, db, hash: spot.hash() }, entry.deadline(), None);
+        let at = Position { slot: self.slot, db, hash: spot.hash() };
+        core.account(at, entry.key(), Some(entry.footprint()), None);
         let over = entry.over(self.now);
         core.count_expired(over);
         if core.follows(spot.hash()) {

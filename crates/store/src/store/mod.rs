@@ -5,10 +5,12 @@
 //! [`db`] for what commands see, in [`shard`] for what a shard is, in [`ordered`] for the tables, in [`log`] and
 //! [`copy`] for what replicas get.
 
+mod accounting;
 pub mod acks;
+pub mod classes;
+pub mod clocks;
 pub mod copy;
 mod database;
-mod dated;
 pub mod db;
 pub mod edit;
 mod entry;
@@ -49,6 +51,7 @@ mod trash;
 mod undo;
 mod unreplicated;
 pub mod value;
+mod victims;
 mod wait_queue;
 mod waiting;
 
@@ -64,6 +67,7 @@ pub use self::{
     shard::{Core, DATABASES, Role, Shard},
     undo::{Checkpoint, Large, Tracked, Undo},
     value::{Encoding, Kind, Object, Value},
+    victims::Target,
     wait_queue::{OfferSize, Supply, WaitPosition, WaiterId, Wanted},
     waiting::ChangedKey,
 };
@@ -77,6 +81,7 @@ use ringfort_cluster::{Member, Offset, SLOTS, ShardId};
 
 use self::{
     acks::AckTable,
+    classes::Classes,
     feed::Feed,
     outline::{ByteSum, Outlines},
     outlook::MemoryEstimate,
@@ -125,6 +130,8 @@ pub struct Store {
     pub in_transactions: ShardSet,
     /// How much its shards may grow on the nodes of their replicas.
     pub quotas: Quotas,
+    /// The key classes.
+    pub classes: Classes,
     /// How far writes may run ahead of the replicas.
     pub throttles: Throttles,
     /// How far replicas have acknowledged the logs.
@@ -183,6 +190,7 @@ impl Store {
             grown: MarkedShards::new(shards),
             in_transactions: ShardSet::new(shards),
             quotas: Quotas::default(),
+            classes: Classes::new(shards),
             throttles: Throttles::default(),
             acks,
             read_leases: Arc::new(read_leases::Registry::new(shards)),
@@ -262,8 +270,9 @@ impl Store {
         let outline = core.outline();
         if outline != core.settled {
             self.outlines.settle(core.id, core.settled, outline);
-            if let Some(added) = outline.keys.checked_sub(core.settled.keys).filter(|added| *added > 0) {
-                self.admission.advance(added, self.outlines.estimate_keys());
+            // The keys of a promoted replica are not new.
+            if outline.keys > core.settled.keys && core.settled.copied == 0 {
+                self.admission.advance(outline.keys - core.settled.keys, self.outlines.estimate_keys());
             }
             let growth = outline.used as i64 - core.settled.used as i64;
             if growth != 0 {
@@ -271,6 +280,7 @@ impl Store {
             }
             core.settled = outline;
         }
+        core.settle_census(&self.classes);
         let end = core.log.end();
         core.meters.iter_mut().for_each(|meter| meter.charge(end, &self.throttles));
         core.copies.settle();
@@ -448,16 +458,6 @@ impl Store {
     #[inline]
     pub fn is_wasteful(&self, shard: ShardId) -> bool {
         self.outlines.is_wasteful(shard)
-    }
-
-    /// Whether this node is primary of any key that may be evicted. If `volatile`, only keys with a deadline count.
-    pub fn has_evictable(&self, volatile: bool) -> bool {
-        self.outlines.weights(volatile).any(|weight| weight > 0)
-    }
-
-    /// Whether shards that this node is not primary of have any key that their primaries may evict.
-    pub fn has_evictable_copies(&self, volatile: bool) -> bool {
-        0 < if volatile { self.outlines.volatile_in_copies() } else { self.outlines.used_by_copies() }
     }
 
     /// Bytes that the entries of a shard take.

@@ -1,10 +1,13 @@
 //! What a node could evict from a set of shards, in terms that compare between nodes.
 
-use ringfort_cluster::ShardId;
 use smallvec::SmallVec;
 
 use super::{
-    Policy, Role, Rules, Store, evict::TICK_MS, s3fifo, sample::Sample, shard::SPOT, shard_set::ShardSet,
+    Policy, Rules, Store, Target,
+    evict::TICK_MS,
+    s3fifo,
+    sample::{Sample, draw_shards},
+    shard::SPOT,
 };
 use crate::env::random::Dice;
 
@@ -24,34 +27,35 @@ pub struct Offer {
 }
 
 impl Store {
-    /// Samples the keys that may be evicted from these shards, or from all.
-    pub fn offer(&self, among: Option<&ShardSet>, rules: &Rules, dice: &mut Dice) -> Offer {
+    /// Samples the keys that may be evicted from a target.
+    pub fn offer(&self, target: Target<'_>, rules: &Rules, dice: &mut Dice) -> Offer {
         if rules.policy == Policy::NoEviction {
             return Offer::default();
         }
         let volatile = rules.policy.is_volatile();
         let mut drawn = Vec::new();
-        let keys = self.outlines.draw::<DRAWS>(volatile, among, dice, &mut drawn);
+        let ledger = self.classes.ledger();
+        let weights = self.victims_by_shard(&ledger, volatile, target);
+        let keys = draw_shards::<DRAWS>(weights.clone(), dice, &mut drawn);
         if keys == 0 {
             return Offer::default();
         }
         let (mut ages, mut sampled_bytes) = (SmallVec::<[f32; DRAWS * DRAWS * 2]>::new(), 0);
         for id in drawn {
-            let Some(mut shard) = self.try_lock(id).filter(|shard| shard.core.role == Role::Primary) else {
+            let Some((shard, victims)) = self.lock_for_sampling(id, volatile, target) else {
                 continue;
             };
-            shard.prepare_sampling(volatile);
-            shard.sample_keys(volatile, DRAWS, &mut || dice.roll(), |sample| {
+            shard.sample_keys(victims, DRAWS, &mut || dice.roll(), |sample| {
                 let bytes = sample.entry().heap_bytes() + SPOT;
                 sampled_bytes += bytes as u64;
                 ages.push(age(&sample, bytes, rules));
             });
         }
-        let is_among = |id: &ShardId| among.is_none_or(|among| among.contains(*id));
         let bytes = if volatile {
             keys * sampled_bytes.checked_div(ages.len() as u64).unwrap_or(SPOT as u64)
         } else {
-            (0..self.shards()).map(ShardId).filter(is_among).map(|id| self.outlines.served_bytes(id)).sum()
+            let kept = |id| ledger.tally(id, ledger.rule().kept()).bytes;
+            weights.map(|(id, _)| (self.used_by(id) as u64).saturating_sub(kept(id))).sum()
         };
         // A victim is the best of `samples` keys, so it lies at about this quantile.
         let index = ages.len() * rules.samples / (rules.samples + 1);
@@ -66,7 +70,9 @@ fn age(sample: &Sample<'_>, bytes: usize, rules: &Rules) -> f32 {
     let (clock, access) = (sample.spot.clock.get(), &rules.access);
     match rules.policy {
         Policy::NoEviction | Policy::AllKeysRandom | Policy::VolatileRandom => 1.0,
-        Policy::AllKeysLru | Policy::VolatileLru => (access.idle_ms(clock) + TICK_MS) as f32,
+        Policy::AllKeysLru | Policy::VolatileLru | Policy::AllKeysLrm | Policy::VolatileLrm => {
+            (access.idle_ms(clock) + TICK_MS) as f32
+        }
         // Four steps of the logarithmic counter halve the age.
         Policy::AllKeysLfu | Policy::VolatileLfu => (f32::from(access.frequency(clock)) / -4.0).exp2(),
         Policy::VolatileTtl => {

@@ -7,14 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering:
 
 use ringfort_cluster::ShardId;
 
-use super::{
-    shard::{Core, Role},
-    shard_set::ShardSet,
-};
-use crate::{
-    env::random::Dice,
-    runtime::striped::{Padded, Sum},
-};
+use super::shard::{Core, Role};
+use crate::runtime::striped::{Padded, Sum};
 
 /// A sum of bytes over all shards. Limits have a slack that is far above the error of its estimate.
 pub(super) type ByteSum = Sum<4096>;
@@ -40,7 +34,7 @@ pub(super) struct ShardFigures {
     /// Bytes that its entries take.
     pub(super) used: usize,
     /// Bytes that its entries take if this node is not its primary; otherwise 0.
-    copied: usize,
+    pub(super) copied: usize,
     /// Its keys with a deadline if this node is not its primary; otherwise 0.
     copied_volatile: u32,
     /// Keys that this node may remove on its own: all where it is the primary, else none.
@@ -192,40 +186,6 @@ impl Outlines {
         self.shards[usize::from(shard.0)].used.load(Relaxed)
     }
 
-    /// Bytes that the entries of a shard take if this node is its primary; otherwise 0.
-    pub(super) fn served_bytes(&self, shard: ShardId) -> u64 {
-        let is_served = self.shards[usize::from(shard.0)].keys.load(Relaxed) > 0;
-        if is_served { self.used_by(shard) as u64 } else { 0 }
-    }
-
-    /// Draws `N` times from these shards, or from all, so that every key that may be evicted is as likely to be in
-    /// the shard that is drawn. Returns the number of such keys; if it is 0, nothing is drawn.
-    pub(super) fn draw<const N: usize>(
-        &self,
-        volatile: bool,
-        among: Option<&ShardSet>,
-        dice: &mut Dice,
-        drawn: &mut Vec<ShardId>,
-    ) -> u64 {
-        let is_among = |(id, _): &(ShardId, u64)| among.is_none_or(|among| among.contains(*id));
-        let weights = || (0..).map(ShardId).zip(self.weights(volatile)).filter(is_among);
-        let total: u64 = weights().map(|(_, weight)| weight).sum();
-        if total == 0 {
-            return 0;
-        }
-        let mut points: [u64; N] = std::array::from_fn(|_| dice.roll() % total);
-        points.sort_unstable();
-        let mut points = points.into_iter().peekable();
-        let mut end = 0;
-        for (id, weight) in weights() {
-            end += weight;
-            while points.next_if(|point| *point < end).is_some() {
-                drawn.push(id);
-            }
-        }
-        total
-    }
-
     pub(super) fn is_due(&self, shard: ShardId, now: u64) -> bool {
         self.shards[usize::from(shard.0)].soonest.load(Relaxed) <= now
     }
@@ -241,8 +201,8 @@ impl Outlines {
         self.shards[usize::from(shard.0)].is_wasteful.load(Relaxed)
     }
 
-    /// For each shard in turn, how many keys may be evicted: all, or those with a deadline.
-    pub(super) fn weights(&self, volatile: bool) -> impl Iterator<Item = u64> {
+    /// For each shard in turn, the keys that this node is primary of: all, or those with a deadline.
+    pub(super) fn weights(&self, volatile: bool) -> impl Iterator<Item = u64> + Clone {
         self.shards.iter().map(move |shared| {
             let keys = if volatile { &shared.volatile } else { &shared.keys };
             u64::from(keys.load(Relaxed))

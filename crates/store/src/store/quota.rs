@@ -13,7 +13,7 @@ use std::sync::{
 use arc_swap::{ArcSwap, Guard};
 use ringfort_cluster::Member;
 
-use super::{Core, Eviction, Evictor, Offer, Rules, Store, outline::ByteSum, shard_set::ShardSet};
+use super::{Core, Eviction, Evictor, Offer, Rules, Store, Target, outline::ByteSum, shard_set::ShardSet};
 use crate::{env::random::Dice, runtime::lock::lock};
 
 /// What a primary does with a write when its quota is used up.
@@ -129,7 +129,7 @@ impl Quota {
 
     /// Evicts one key of the shards. If none may be evicted, the debt is written off.
     pub fn evict(&self, store: &Store, rules: &Rules, dice: &mut Dice) -> Eviction {
-        let eviction = lock(&self.evictor).evict_among(store, Some(&self.shards), rules, dice);
+        let eviction = lock(&self.evictor).evict(store, Target::Shards(&self.shards), rules, dice);
         let freed = match eviction {
             Eviction::Gone { bytes, .. } => bytes as u64,
             Eviction::Missed => 0,

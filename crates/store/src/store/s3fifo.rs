@@ -8,16 +8,14 @@
 //! Time is counted in new keys, not in seconds: in a *turn* of [`TURN`] ticks as many keys are added as there are. So
 //! ages mean the same however busy a node is.
 
-use std::{
-    cell::Cell,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use arc_swap::{ArcSwap, Guard};
 
+use super::{clocks::MASK, evict::elapsed};
 use crate::runtime::{lock::lock, striped::Sum};
 
 /// The ticks of a turn, in which as many keys are added as there are.
@@ -36,7 +34,7 @@ const HEAVIEST: usize = 64 << 10;
 const FRACTION: u32 = 24;
 
 /// Bits of a clock that hold how often its key was used.
-const COUNT_BITS: u32 = 2;
+pub(super) const COUNT_BITS: u8 = 2;
 
 /// A key that comes back soon after its eviction begins as one that was used this often.
 const RETURNED: u32 = 2;
@@ -49,18 +47,19 @@ pub(super) fn fresh(now: u32, has_returned: bool) -> u32 {
     now << COUNT_BITS | if has_returned { RETURNED } else { 0 }
 }
 
-/// Marks a use at `now`.
-pub(super) fn touch(clock: &Cell<u32>, now: u32) {
-    let known = clock.get();
-    if age(known, now) >= BURST {
-        let count = known & ((1 << COUNT_BITS) - 1);
-        clock.set(now << COUNT_BITS | (count + 1).min(WEIGHTS.len() as u32 - 1));
+/// A clock after a use at `now`.
+pub(super) fn after_use(clock: u32, now: u32) -> u32 {
+    let count = clock & ((1 << COUNT_BITS) - 1);
+    if age(clock, now) < BURST {
+        clock
+    } else {
+        now << COUNT_BITS | (count + 1).min(WEIGHTS.len() as u32 - 1)
     }
 }
 
 /// Ticks since the last use.
 fn age(clock: u32, now: u32) -> u32 {
-    now.wrapping_sub(clock >> COUNT_BITS) & (u32::MAX >> COUNT_BITS)
+    elapsed(clock, now, COUNT_BITS)
 }
 
 /// The entry with the highest rank is evicted first. Age and size raise it, uses lower it. Without `bytes` it is an
@@ -105,12 +104,12 @@ impl Admission {
 
     /// The time, in ticks.
     pub fn now(&self) -> u32 {
-        (self.time.published() >> FRACTION) as u32 & (u32::MAX >> COUNT_BITS)
+        (self.time.published() >> FRACTION) as u32 & (MASK >> COUNT_BITS)
     }
 
     /// Advances the time, since `added` keys were added and there are `keys` now.
     pub(super) fn advance(&self, added: u32, keys: usize) {
-        // A shard that this node takes over adds all its keys at once. That counts as one turn at most.
+        // A shard that is loaded adds all its keys at once. That counts as one turn at most.
         let added = u64::from(added).min(keys as u64);
         self.time.add((added * (TURN << FRACTION) / (keys as u64 + 16)).cast_signed());
     }
@@ -187,19 +186,19 @@ mod tests {
 
     #[test]
     fn what_is_used_again_counts_as_younger_and_a_burst_as_one_use() {
-        let clock = Cell::new(fresh(1_000, false));
-        touch(&clock, 1_000 + BURST - 1);
-        assert_eq!(clock.get(), fresh(1_000, false));
-        let at = |now| rank(clock.get(), now, Some(100));
+        let mut clock = fresh(1_000, false);
+        clock = after_use(clock, 1_000 + BURST - 1);
+        assert_eq!(clock, fresh(1_000, false));
+        let at = |now| rank(clock, now, Some(100));
         let once = at(3_000);
-        touch(&clock, 2_000);
+        clock = after_use(clock, 2_000);
         assert!(at(4_000) * 31 < once, "{} {once}", at(4_000));
         for time in [3_000, 4_000, 5_000, 6_000] {
-            touch(&clock, time);
+            clock = after_use(clock, time);
         }
-        assert_eq!(clock.get() & 3, 3);
-        assert!(rank(clock.get(), 7_000, Some(400)) > rank(clock.get(), 7_000, Some(100)));
-        assert_eq!(rank(clock.get(), 7_000, Some(HEAVIEST)), rank(clock.get(), 7_000, Some(usize::MAX)));
+        assert_eq!(clock & 3, 3);
+        assert!(rank(clock, 7_000, Some(400)) > rank(clock, 7_000, Some(100)));
+        assert_eq!(rank(clock, 7_000, Some(HEAVIEST)), rank(clock, 7_000, Some(usize::MAX)));
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Random keys of a shard, from which eviction chooses.
 //!
-//! Every key is as likely as any other, whatever its slot and database. Keys with a deadline may be few among many
-//! others: then they are taken from [an index](super::dated).
+//! Every key is as likely as any other, whatever its slot and database. Evictable keys may be few among many
+//! others: then they are taken from [an index](super::victims).
 
+use ringfort_cluster::ShardId;
 use smallvec::SmallVec;
 
 use super::{
@@ -13,13 +14,15 @@ use super::{
     ordered::{Item, Ordered},
     prefetch::prefetch,
     shard::Shard,
+    victims::Victims,
 };
+use crate::env::random::Dice;
 
 /// A shard with no more keys than this is searched as a whole.
 const FEW: u32 = 16;
 
-/// Without an index, this many random keys are looked at for each key with a deadline that is wanted.
-const LOOKS_FOR_DATED: usize = 4;
+/// Without an index, this many random keys are looked at for each victim that is wanted.
+const LOOKS_PER_VICTIM: usize = 4;
 
 /// With this many keys in each table, neighbouring keys are shown instead of single ones: one look at memory shows
 /// several, and the order of their hashes says nothing about how they are used.
@@ -49,23 +52,30 @@ impl<'s> Sample<'s> {
     pub(super) fn prefetch(&self) {
         self.heap.prefetch_head(self.spot.at);
     }
-
-    fn has_deadline(&self) -> bool {
-        self.entry().deadline().is_some()
-    }
 }
 
-/// Shows those of these keys that have a deadline, `left` at most.
-fn show_dated<'s>(
-    some: &mut SmallVec<[Sample<'s>; TOGETHER]>,
-    left: &mut usize,
-    show: &mut impl FnMut(Sample<'s>),
-) {
-    some.iter().for_each(|sample| sample.heap.prefetch(sample.spot.at));
-    for sample in some.drain(..).filter(Sample::has_deadline).take(*left) {
-        *left -= 1;
-        show(sample);
+/// Draws `N` shards, each with a chance in proportion to its weight. Returns the sum of the weights; if it is 0, nothing is
+/// drawn.
+pub(super) fn draw_shards<const N: usize>(
+    weights: impl Iterator<Item = (ShardId, u64)> + Clone,
+    dice: &mut Dice,
+    drawn: &mut Vec<ShardId>,
+) -> u64 {
+    let total: u64 = weights.clone().map(|(_, weight)| weight).sum();
+    if total == 0 {
+        return 0;
     }
+    let mut points: [u64; N] = std::array::from_fn(|_| dice.roll() % total);
+    points.sort_unstable();
+    let mut points = points.into_iter().peekable();
+    let mut end = 0;
+    for (id, weight) in weights {
+        end += weight;
+        while points.next_if(|point| *point < end).is_some() {
+            drawn.push(id);
+        }
+    }
+    total
 }
 
 /// The table of a slot in one database.
@@ -118,32 +128,28 @@ impl<'s> Tables<'s> {
 }
 
 impl Shard {
-    /// Shows about `count` random keys; if `volatile`, only keys with a deadline.
+    /// Shows about `count` random victims.
     pub(super) fn sample_keys<'s>(
         &'s self,
-        volatile: bool,
+        victims: Victims,
         count: usize,
         random: &mut impl FnMut() -> u64,
-        mut show: impl FnMut(Sample<'s>),
+        show: impl FnMut(Sample<'s>),
     ) {
-        let mut left = count;
+        let is_victim = |sample: &Sample<'_>| self.core.is_victim(victims, sample.db, &sample.entry());
         if self.core.keys <= FEW {
             let all = self.tables();
-            let samples = (0..all.len()).flat_map(|number| all.get(number).from(0));
-            samples.filter(|sample| !volatile || sample.has_deadline()).for_each(&mut show);
-        } else if !volatile {
+            (0..all.len()).flat_map(|number| all.get(number).from(0)).filter(is_victim).for_each(show);
+        } else if self.core.has_only(victims) {
             self.several(count, random, show);
-        } else if let Some(index) = &self.core.dated {
-            index.round(random() as u32).flat_map(|at| self.dated_at(at)).take(count).for_each(show);
+        } else if let Some(index) = self.core.index_of(victims) {
+            // Another key with the same hash is very rare, and the eviction itself checks again.
+            index.round(random() as u32).flat_map(|at| self.samples_at(at)).take(count).for_each(show);
         } else {
-            let mut some = SmallVec::new();
-            self.neighbours(count * LOOKS_FOR_DATED, random, |sample| {
-                some.push(sample);
-                if some.len() == TOGETHER {
-                    show_dated(&mut some, &mut left, &mut show);
-                }
-            });
-            show_dated(&mut some, &mut left, &mut show);
+            let mut run = SmallVec::<[_; 256]>::new();
+            self.neighbours(count * LOOKS_PER_VICTIM, random, |sample| run.push(sample));
+            let prefetched = run.chunks(TOGETHER).inspect(|some| some.iter().for_each(Sample::prefetch));
+            prefetched.flatten().copied().filter(is_victim).take(count).for_each(show);
         }
     }
 
@@ -214,13 +220,13 @@ impl Shard {
         drawn
     }
 
-    /// The keys with a deadline at a position.
-    fn dated_at(&self, at: Position) -> impl Iterator<Item = Sample<'_>> {
+    /// The keys at a position.
+    fn samples_at(&self, at: Position) -> impl Iterator<Item = Sample<'_>> {
         let Position { slot, db, hash } = at;
         let table = self.database(db).zip(self.table(db, slot));
         let table = table.map(|(database, spots)| Table { db, slot, spots, heap: &database.heap });
         let from_hash = table.into_iter().flat_map(move |table| table.from(hash));
-        from_hash.take_while(move |sample| sample.spot.hash() == hash).filter(Sample::has_deadline)
+        from_hash.take_while(move |sample| sample.spot.hash() == hash)
     }
 
     /// The tables of the databases that were ever used.

@@ -14,10 +14,11 @@ use ringfort_cluster::{Epoch, ShardId, Version, lease::BootTime};
 use smallvec::SmallVec;
 
 use super::{
+    accounting::Footprint,
     acks::Acks,
+    classes::Census,
     copy::{Copies, Position},
     database::Database,
-    dated::DatedIndex,
     entry::{Entry, Spot},
     expiry::Rounds,
     feed::{Feed, Touched},
@@ -39,6 +40,7 @@ use super::{
     undo::Undo,
     unreplicated::Unreplicated,
     value::{Object, Value},
+    victims::VictimIndex,
     waiting::Waiting,
 };
 
@@ -73,6 +75,8 @@ pub struct Core {
     pub role: Role,
     /// Changes since the start.
     pub changes: u64,
+    /// The slots with reads that other copies do not know of, modulo 64: see [`super::clocks`].
+    pub(super) read_slots: Cell<u64>,
     /// Transactions over several shards; `None` if there are none.
     pub transactions: Option<Box<Transactions>>,
     /// The rules by which its keys get their slots; `None` if there never was one.
@@ -134,8 +138,10 @@ pub struct Core {
     pub deadlines: [u32; DATABASES as usize],
     /// The sum of these deadlines, by database.
     pub deadline_sums: [u128; DATABASES as usize],
-    /// Where its keys with a deadline are, while these are rare and eviction looks for them.
-    pub(super) dated: Option<Box<DatedIndex>>,
+    /// Its keys by class; `None` if there is no rule.
+    pub(super) census: Option<Box<Census>>,
+    /// Where its evictable keys are, while these are rare and eviction looks for them.
+    pub(super) indexes: Vec<VictimIndex>,
     /// When its keys may next expire.
     pub(super) rounds: Rounds,
     /// Keys that were removed because they had expired, since this was last set to zero.
@@ -245,7 +251,9 @@ impl Shard {
             changes: 0,
             deadlines: [0; DATABASES as usize],
             deadline_sums: [0; DATABASES as usize],
-            dated: None,
+            census: None,
+            indexes: Vec::new(),
+            read_slots: Cell::new(0),
             rounds: Rounds::default(),
             expired: 0,
             expired_fields: 0,
@@ -271,6 +279,11 @@ impl Shard {
     /// Its slots.
     pub fn slots(&self) -> Range<u16> {
         self.first_slot..self.first_slot + self.slots
+    }
+
+    /// The position at which a walk begins.
+    pub fn first_position(&self) -> Position {
+        Position { slot: self.first_slot, db: 0, hash: 0 }
     }
 
     #[inline]
@@ -335,9 +348,8 @@ impl Shard {
         let fullest = spots.len().max(self.fullest.get());
         self.fullest.set(fullest);
         let place = Place { table, pos };
-        self.core.charge(db, 0, bytes + SPOT);
-        self.core.keys += 1;
-        self.core.count_deadline(Position { slot: key.slot, db, hash: key.hash }, None, deadline);
+        let position = Position { slot: key.slot, db, hash: key.hash };
+        self.core.account(position, key.bytes, None, Some(Footprint { bytes, deadline }));
         if deadline.is_some() || is_object {
             self.note_soonest(db, place);
         }
@@ -347,15 +359,12 @@ impl Shard {
     /// Removes a key. Returns its value if that is a large one.
     pub(super) fn remove(&mut self, db: u8, place: Place) -> Option<Box<Object>> {
         let entry = self.entry(db, place);
-        let (bytes, deadline, class) = (entry.heap_bytes(), entry.deadline(), entry.size_class());
+        let (footprint, class) = (entry.footprint(), entry.size_class());
+        self.account_at(db, place, footprint, None);
         let database = self.database_mut(db);
         database.sizes.remove(class);
         let spot = database.tables[usize::from(place.table)].remove(place.pos);
         let object = database.heap.remove(spot.at);
-        self.core.charge(db, bytes + SPOT, 0);
-        self.core.keys -= 1;
-        let at = Position { slot: self.first_slot + place.table, db, hash: spot.hash() };
-        self.core.count_deadline(at, deadline, None);
         self.tidy(db);
         object
     }
@@ -373,7 +382,7 @@ impl Shard {
     /// Changes an entry by `change` and accounts for what it grew or shrank by.
     fn change<R>(&mut self, db: u8, place: Place, change: impl FnOnce(&mut Heap, &mut Spot) -> R) -> R {
         let ((before, after), result) = self.database_mut(db).change(place, change);
-        self.core.charge(db, before, after);
+        self.account_resize(db, place, before, after);
         self.tidy(db);
         result
     }
@@ -397,8 +406,9 @@ impl Shard {
         spot.at = at;
         spot.clock.set(clock);
         sizes.change(class, Entry::new(spot, heap).size_class());
-        self.core.charge(db, bytes.0, bytes.1);
-        self.core.count_deadline(Position { slot: key.slot, db, hash: key.hash }, old, deadline);
+        let (old, new) =
+            (Footprint { bytes: bytes.0, deadline: old }, Footprint { bytes: bytes.1, deadline });
+        self.core.account(Position { slot: key.slot, db, hash: key.hash }, key.bytes, Some(old), Some(new));
         if deadline.is_some() || is_object {
             self.note_soonest(db, place);
         }
@@ -446,7 +456,7 @@ impl Shard {
         let result = change(object);
         let (bytes_now, is_sooner) = (object.heap_bytes(), object.soonest() < soonest);
         database.sizes.change(class, Value::of(object).size_class());
-        self.core.charge(db, bytes, bytes_now);
+        self.account_resize(db, place, bytes, bytes_now);
         if is_sooner {
             self.note_soonest(db, place);
         }
@@ -455,9 +465,12 @@ impl Shard {
 
     pub(super) fn set_deadline(&mut self, db: u8, place: Place, deadline: Option<u64>) {
         let old = self.entry(db, place).deadline();
-        self.change(db, place, |heap, spot| spot.at = heap.set_deadline(spot.at, deadline));
-        let at = Position { slot: self.first_slot + place.table, db, hash: self.spot(db, place).hash() };
-        self.core.count_deadline(at, old, deadline);
+        let (bytes, ()) =
+            self.database_mut(db).change(place, |heap, spot| spot.at = heap.set_deadline(spot.at, deadline));
+        let (old, new) =
+            (Footprint { bytes: bytes.0, deadline: old }, Footprint { bytes: bytes.1, deadline });
+        self.account_at(db, place, old, Some(new));
+        self.tidy(db);
         self.note_soonest(db, place);
     }
 
@@ -517,7 +530,6 @@ impl Shard {
     pub fn clear(&mut self, db: Option<u8>) -> Vec<Cleared> {
         let range = db.map_or(0..DATABASES, |db| db..db + 1);
         let mut cleared = Vec::new();
-        self.core.dated = None;
         self.core.recall_all(BootTime::NEVER);
         for db in range {
             let fresh = (db == 0).then(|| Box::new(Database::new(self.slots)));
@@ -532,6 +544,7 @@ impl Shard {
             self.core.charge(db, bytes, 0);
             cleared.push(Cleared { bytes, keys, database });
         }
+        self.restart_census();
         cleared
     }
 
@@ -547,11 +560,12 @@ impl Shard {
         swap(&mut ours.keys, &mut theirs.keys);
         swap(&mut ours.deadlines, &mut theirs.deadlines);
         swap(&mut ours.deadline_sums, &mut theirs.deadline_sums);
-        swap(&mut ours.dated, &mut theirs.dated);
         swap(&mut ours.rounds, &mut theirs.rounds);
         swap(&mut ours.is_wasteful, &mut theirs.is_wasteful);
         swap(&mut ours.transactions, &mut theirs.transactions);
         swap(&mut ours.slot_rules, &mut theirs.slot_rules);
+        self.restart_census();
+        other.restart_census();
     }
 
     /// Empties a database, or all. Its content is dropped when the shard is [settled](super::Store::settle).
@@ -584,7 +598,7 @@ impl Shard {
         self.core.used_by.swap(a, b);
         self.core.deadlines.swap(a, b);
         self.core.deadline_sums.swap(a, b);
-        self.core.dated = None;
+        self.restart_census();
         self.core.changes += 1;
         self.core.copies.begin_anew();
         self.core.rounds.begin_anew();
@@ -599,7 +613,7 @@ impl Shard {
         count: usize,
         mut visit: impl FnMut(u8, &[u8], Value<'_>, Option<u64>),
     ) -> Option<Position> {
-        self.walk(from, count, |db, entry| visit(db, entry.key(), entry.value(), entry.deadline()))
+        self.walk(from, count, |at, entry| visit(at.db, entry.key(), entry.value(), entry.deadline()))
     }
 
     /// The value of a key and its deadline, even if it has expired.
@@ -614,7 +628,7 @@ impl Shard {
         &self,
         from: Position,
         count: usize,
-        mut visit: impl FnMut(u8, Entry<'_>),
+        mut visit: impl FnMut(Position, Entry<'_>),
     ) -> Option<Position> {
         let mut left = count;
         let mut from = from;
@@ -624,7 +638,7 @@ impl Shard {
                     let table = &database.tables[usize::from(slot - self.first_slot)];
                     let next = table.scan(from.hash, left, |spot| {
                         left = left.saturating_sub(1);
-                        visit(db, Entry::new(spot, &database.heap));
+                        visit(Position { slot, db, hash: spot.hash() }, Entry::new(spot, &database.heap));
                     });
                     if let Some(hash) = next {
                         return Some(Position { slot, db, hash });

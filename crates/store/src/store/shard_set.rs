@@ -30,6 +30,16 @@ impl ShardSet {
         self.0[usize::from(shard.0 / 64)].fetch_and(!(1 << (shard.0 % 64)), Ordering::Release);
     }
 
+    /// Adds or removes a shard.
+    pub fn set(&self, shard: ShardId, is_member: bool) {
+        if is_member { self.add(shard) } else { self.remove(shard) }
+    }
+
+    /// The number of its shards.
+    pub fn count(&self) -> u16 {
+        self.0.iter().map(|word| word.load(Ordering::Relaxed).count_ones() as u16).sum()
+    }
+
     /// Whether a shard is in the set.
     pub fn contains(&self, shard: ShardId) -> bool {
         self.0[usize::from(shard.0 / 64)].load(Ordering::Relaxed) & (1 << (shard.0 % 64)) != 0

@@ -288,9 +288,9 @@ impl Shard {
     pub fn keys_elsewhere(&self, rule: &SlotRule) -> Vec<(u8, Box<[u8]>)> {
         let mut found = Vec::new();
         let from = Position { slot: self.slots().start, db: 0, hash: 0 };
-        self.walk(from, usize::MAX, |db, entry| {
+        self.walk(from, usize::MAX, |at, entry| {
             if rule.slot(entry.key()) != self.key(entry.key()).slot {
-                found.push((db, entry.key().into()));
+                found.push((at.db, entry.key().into()));
             }
         });
         found

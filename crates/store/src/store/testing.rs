@@ -1,9 +1,16 @@
 //! Shows the private state of a shard to the store's tests that use commands, and so live in `ringfort-commands`.
 
-use super::{Shard, Value, copy::Position, dated, shard::SPOT, undo};
+use super::{
+    Shard, Store, Target, Value,
+    classes::Tally,
+    copy::Position,
+    shard::SPOT,
+    undo,
+    victims::{self, Victims},
+};
 
 /// Keys that one step of building the index of keys with a deadline visits.
-pub const BUILD_STEP: usize = dated::BUILD_STEP;
+pub const BUILD_STEP: usize = victims::BUILD_STEP;
 
 /// Bytes by which the journal of a value may exceed twice its size.
 pub const JOURNAL_LIMIT: usize = undo::JOURNAL_LIMIT;
@@ -27,10 +34,10 @@ pub struct Counters {
 
 /// Reads the counters of a shard.
 pub fn counters(shard: &Shard) -> Counters {
-    let (core, index) = (&shard.core, shard.core.dated.as_ref());
+    let (core, index) = (&shard.core, shard.core.indexes.first());
     Counters {
         keys: core.keys,
-        dated_keys: core.dated_keys(),
+        dated_keys: core.dated_keys().into(),
         soonest: core.rounds.soonest(),
         dropped: core.dropped.len(),
         indexed: index.map(|index| index.counts.values().map(|count| u64::from(*count)).sum()),
@@ -54,7 +61,7 @@ pub fn audit(shard: &Shard, mut visit: impl FnMut(Value<'_>)) {
 
 /// Takes the step that eviction takes before each sample.
 pub fn prepare_sampling(shard: &mut Shard, volatile: bool) {
-    shard.prepare_sampling(volatile);
+    shard.prepare_sampling(Victims { volatile, ..Victims::default() });
 }
 
 /// Samples keys as eviction does. Returns their names and deadlines.
@@ -65,8 +72,42 @@ pub fn sample(
     mut random: impl FnMut() -> u64,
 ) -> Vec<(Vec<u8>, Option<u64>)> {
     let mut keys = Vec::new();
-    shard.sample_keys(volatile, count, &mut random, |sample| {
+    shard.sample_keys(Victims { volatile, ..Victims::default() }, count, &mut random, |sample| {
         keys.push((sample.entry().key().to_vec(), sample.entry().deadline()));
     });
     keys
+}
+
+/// Does one step of counting a shard under the rule of `store`, and of indexing the victims of each class.
+pub fn count_classes(shard: &mut Shard, store: &Store, volatile: bool) {
+    let ledger = store.classes.ledger();
+    shard.advance_census(&ledger);
+    for (class, _) in ledger.rule().iter() {
+        shard.prepare_sampling(Victims::new(volatile, ledger.rule(), Target::Class(class)));
+    }
+}
+
+/// Recounts the classes of a shard that is counted.
+///
+/// # Panics
+/// If the ledger of `store` or a complete index differs from the keys.
+pub fn audit_classes(shard: &mut Shard, store: &Store) {
+    shard.core.settle_census(&store.classes);
+    let ledger = store.classes.ledger();
+    for (id, class) in ledger.rule().iter() {
+        let mut tally = Tally::default();
+        shard.walk(shard.first_position(), usize::MAX, |at, entry| {
+            if ledger.rule().class_of(at.db, entry.key()) == Some(id) {
+                tally = tally + Tally::of_key(entry.heap_bytes() + SPOT, entry.deadline());
+            }
+        });
+        assert_eq!(ledger.tally(shard.core.id, [id].into_iter().collect()), tally, "{class}");
+        for volatile in [false, true] {
+            let index = shard.core.index_of(Victims::new(volatile, ledger.rule(), Target::Class(id)));
+            if let Some(index) = index.filter(|index| index.unvisited.is_none()) {
+                let expected = if class.is_kept() { 0 } else { tally.count(volatile) };
+                assert_eq!(u64::from(index.counts.values().sum::<u32>()), expected, "{class}");
+            }
+        }
+    }
 }

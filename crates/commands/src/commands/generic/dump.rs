@@ -139,14 +139,20 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     }
     put(&mut edit, decoded, limits);
     edit.set_deadline(deadline);
+    let (mut time, mut number) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let time = time.format(deadline.unwrap_or(0)).as_bytes();
+    let age: &[&[u8]] = match options.age {
+        None => &[],
+        Some(Age::Idle(seconds)) => &[b"IDLETIME", number.format(seconds).as_bytes()],
+        Some(Age::Frequency(frequency)) => &[b"FREQ", number.format(frequency).as_bytes()],
+    };
+    edit.log(&[&[b"RESTORE", key, time, payload, b"REPLACE", b"ABSTTL"], age].concat());
+    // After the log, which counts as a use under an LRM policy.
     match options.age {
         None => {}
         Some(Age::Idle(seconds)) => edit.set_idle(seconds.saturating_mul(1000)),
         Some(Age::Frequency(frequency)) => edit.set_frequency(frequency),
     }
-    let mut time = itoa::Buffer::new();
-    let time = time.format(deadline.unwrap_or(0)).as_bytes();
-    edit.log(&[b"RESTORE", key, time, payload, b"REPLACE", b"ABSTTL"]);
     Ok(Done::Logged)
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the store that drive it with commands.
 
+mod classes;
 mod dated;
 mod expiry;
 mod sample;

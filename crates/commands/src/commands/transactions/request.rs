@@ -13,7 +13,7 @@ use crate::{
         },
         parse, resolve_effect,
     },
-    store::DATABASES,
+    store::{DATABASES, Store},
 };
 
 /// `transaction count key [key …] conditions [database condition …] [database words word …] …`: runs commands as one. The
@@ -121,6 +121,26 @@ impl<'a> Call<'a> {
         command.names(args).map(move |name| (db, name)).chain(self.in_other_db())
     }
 
+    /// The keys that it may change, each with its database.
+    pub fn written(&self) -> impl Iterator<Item = (u8, &'a [u8])> + use<'a> {
+        let (args, db) = (self.args, self.in_other_db().map_or(self.db, |(db, _)| db));
+        let specs = self.command.keys.iter().filter(|spec| !spec.flags.is_read_only());
+        specs.flat_map(move |spec| spec.indices(args)).map(move |index| (db, args.at(index)))
+    }
+
+    /// Whether it is refused when memory is full. Moving an element within a kept class is not, so that workers can drain a
+    /// full queue.
+    pub fn needs_memory(&self, store: &Store) -> bool {
+        let stays_in_kept_class = || {
+            let ledger = store.classes.ledger();
+            let [from, to] = [1, 2].map(|index| ledger.rule().class_of(self.db, self.args.at(index)));
+            from == to && from.is_some_and(|class| ledger.rule().kept().contains(class))
+        };
+        self.command.flags.has(Flags::DENYOOM)
+            && !(matches!(self.command.name, "lmove" | "blmove" | "rpoplpush" | "brpoplpush")
+                && stays_in_kept_class())
+    }
+
     /// The key that it may use in the database that it names.
     pub fn in_other_db(&self) -> Option<(u8, &'a [u8])> {
         let Self { command, args, db } = *self;
@@ -218,11 +238,10 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// The error of a transaction that needs memory where there is none.
-pub const NO_MEMORY: CommandError = CommandError::other(
-    "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'. \
-     If eviction is off, turn it on with 'CONFIG SET maxmemory-policy allkeys-lru'.",
-);
+/// The reply to an `EXEC` that is refused with this error.
+pub fn discarded(error: &CommandError) -> CommandError {
+    CommandError::made(format!("EXECABORT Transaction discarded because of: {error}"))
+}
 
 /// The reply to an `EXEC` that `min-replicas-to-write` refuses.
 pub const NO_REPLICAS: CommandError = CommandError::other(

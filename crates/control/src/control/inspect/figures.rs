@@ -11,6 +11,7 @@ use crate::{
     env::process,
     node::Node,
     runtime::lock::lock,
+    store::classes::ClassUsage,
     telemetry::history::{Activity, Counters, Gauges, Reading, Resources},
 };
 
@@ -50,6 +51,9 @@ pub struct NodeFigures {
     pub lag_bytes: u64,
     /// The estimate for more memory; empty while there is none.
     pub hits_gained: Vec<HitsGained>,
+    /// Its key classes; empty if there is no rule.
+    #[serde(default)]
+    pub classes: Vec<ClassUsage>,
 }
 
 /// What more memory would bring.
@@ -101,6 +105,7 @@ impl Control {
             refused_writes: usage.refused,
             clients: node.clients.len() as u64,
             lag_bytes: 0,
+            classes: node.store.classes.ledger().usage(),
             hits_gained: gains.map(|gain| HitsGained { memory: gain.factor, ratio: gain.points }).collect(),
         };
         let lags = lag_of_peers(node).into_iter().map(|(peer, lag)| (peer.to_string(), lag));

@@ -18,7 +18,7 @@ use ringfort_protocol::{OwnedArgs, elements};
 use self::fetch::{Copies, Extent};
 use crate::{
     commands::{
-        CommandError, Flags, Run,
+        CommandError, Run,
         error::is_error,
         generic::carry::CARRY_LIMIT,
         pubsub::{Message, Source},
@@ -87,7 +87,7 @@ pub(super) async fn run(
             continue;
         };
         // A blocked command passed the memory check on arrival, and one that only moves values needs none.
-        let ignores_memory = request.waited || !call.command.flags.has(Flags::DENYOOM);
+        let ignores_memory = request.waited || !call.as_call().needs_memory(copies.store());
         let all = conditions.iter().cloned().chain(unchanged);
         let store = copies.store();
         match commit(steps, request, &Plan { ignores_memory, ..plan(store, all, &ran.effects)? }, written)

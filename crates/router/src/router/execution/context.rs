@@ -6,7 +6,7 @@ use crate::{
     commands::{Command, Cx, Done, Flags, Handler, dispatch},
     config::Settings,
     env::{Now, random::Dice},
-    node::Node,
+    node::{Node, memory},
     router::Router,
     store::Access,
 };
@@ -51,16 +51,8 @@ impl Router {
 /// [`Router::access`] for a caller that has borrowed the router's fields.
 #[inline]
 pub(super) fn access(node: &Node, settings: &Settings, now: Now, rng: &mut Dice, silent: bool) -> Access {
-    let lfu = settings.policy.is_lfu();
-    Access {
-        now: now.wall,
-        lfu,
-        log_factor: settings.lfu_log_factor,
-        decay_minutes: settings.lfu_decay_time,
-        turn: settings.policy.is_s3fifo().then(|| node.store.admission.now()),
-        dice: if lfu { rng.roll() as u32 } else { 0 },
-        silent,
-    }
+    let access = memory::access(&node.store, settings, now.wall);
+    Access { dice: if access.lfu { rng.roll() as u32 } else { 0 }, silent, ..access }
 }
 
 /// Runs a handler. The reply of a read becomes an error before it takes more memory than the system can spare. The reply of

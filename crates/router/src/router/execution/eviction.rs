@@ -1,8 +1,10 @@
-//! Steps of eviction: for the limit of this node, and for the nodes that replicate its shards.
+//! Steps of eviction: for the limit of this node, for the shares of key classes, and for the nodes that replicate its shards.
 //!
 //! A step usually ends after a few keys, so that no client waits long, and the event loop does the rest between requests.
 //! That is not enough when large values replace small ones. A step before a write therefore continues for as long as memory
 //! is above its [ceiling](Gauge::ceiling). No lock is held between two evictions.
+
+use std::collections::BTreeMap;
 
 use ringfort_cluster::ShardId;
 
@@ -12,7 +14,7 @@ use crate::{
     env::random::Dice,
     node::memory::{self, Gauge},
     router::Router,
-    store::{Eviction, Evictor, Policy, Rules, Store, quota::Quota},
+    store::{Eviction, Evictor, Policy, Rules, Store, Target, classes::ClassId, quota::Quota},
     telemetry::latency::Event,
 };
 
@@ -38,9 +40,9 @@ const MISSES: usize = 32;
 /// The allocator's statistics are read at most once in this many evictions, because that costs as much as some tens of them.
 const EVICTIONS_PER_MEASUREMENT: usize = 256;
 
-/// The reason for a step of eviction for this node's own limit.
+/// The reason for a step of eviction for this node's own limit, or for a class.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Trigger {
+pub(super) enum Trigger {
     /// The event loop evicts between requests.
     Background,
     /// A write needs room. The step continues for as long as memory is above the ceiling.
@@ -51,6 +53,7 @@ enum Trigger {
 #[derive(Debug, Default)]
 pub(super) struct Evicting {
     evictor: Evictor,
+    class_evictors: BTreeMap<ClassId, Evictor>,
     /// The bytes that were assigned to this node, and are not evicted yet.
     own_share: u64,
     /// The keys that the writes of this turn have evicted beyond [`EVICTIONS_PER_WRITE`] each.
@@ -97,7 +100,7 @@ impl Evicting {
 
     /// Tries to evict one key, and deducts it from the share. If no key may be evicted, the share is dropped.
     fn evict_one(&mut self, store: &Store, rules: &Rules, rng: &mut Dice) -> Eviction {
-        let eviction = self.evictor.evict(store, rules, rng);
+        let eviction = self.evictor.evict(store, Target::Node, rules, rng);
         match eviction {
             Eviction::Missed => {}
             Eviction::Nothing => self.own_share = 0,
@@ -133,6 +136,7 @@ impl Router {
         if !node.lease.holds(self.now.boot) {
             return false;
         }
+        self.evict_classes(Trigger::Background);
         if self.gauge().excess() > 0 {
             self.timed(Event::EvictionCycle, |router| router.evict_own(Trigger::Background));
         }
@@ -158,6 +162,47 @@ impl Router {
         self.evict_for_quota(quota, EVICTIONS_LIMIT, Quota::is_exceeded);
     }
 
+    /// Does a step for each class that is above its share.
+    pub(super) fn evict_classes(&mut self, trigger: Trigger) {
+        if self.node.store.classes.may_exceed() {
+            for class in self.node.store.classes.ledger().exceeding().iter() {
+                self.evict_class(class, trigger);
+            }
+        }
+    }
+
+    /// Does a step for one class. Returns `false` if it is above its share and none of its keys may be evicted.
+    pub(super) fn evict_class(&mut self, class: ClassId, trigger: Trigger) -> bool {
+        let ledger = self.node.store.classes.ledger();
+        if ledger.rule().kept().contains(class) {
+            return ledger.excess(class) == 0;
+        }
+        let rules = memory::rules(&self.node.store, &self.settings, self.now.wall);
+        let (attempts, mut evicted, mut misses) = (self.execution.evicting.attempts(trigger), 0, 0);
+        for attempt in (0..EVICTIONS_LIMIT).take_while(|_| ledger.excess(class) > 0) {
+            let evicting = &mut self.execution.evicting;
+            let is_urgent = || trigger == Trigger::Write && ledger.is_above_ceiling(class);
+            if misses == MISSES || (attempt >= attempts && !is_urgent()) {
+                evicting.over_limit |= evicted > 0;
+                break;
+            }
+            let evictor = evicting.class_evictors.entry(class).or_default();
+            match evictor.evict(&self.node.store, Target::Class(class), &rules, &mut self.rng) {
+                Eviction::Missed => misses += 1,
+                // Another event loop may have evicted the last key, and not have published that yet.
+                Eviction::Nothing => {
+                    return rules.policy != Policy::NoEviction && !rules.policy.is_volatile();
+                }
+                Eviction::Gone { shard, logged, is_watched, .. } => {
+                    (evicted, misses) = (evicted + 1, 0);
+                    self.after_eviction(shard, logged, is_watched);
+                }
+            }
+        }
+        self.execution.evicting.charge_write(evicted);
+        true
+    }
+
     /// Evicts from this node's share of the bytes above its limit. Returns the number of evicted keys.
     fn evict_own(&mut self, trigger: Trigger) -> usize {
         if self.settings.policy == Policy::NoEviction {
@@ -170,7 +215,7 @@ impl Router {
             let gauge = self.gauge();
             let (node, evicting) = (&self.node, &mut self.execution.evicting);
             let pressure = &node.memory.pressure;
-            let offer = || node.store.offer(None, &rules, &mut self.rng);
+            let offer = || node.store.offer(Target::Node, &rules, &mut self.rng);
             let has_share = pressure.unassigned(&gauge) > 0
                 && evicting.renew_share(|| pressure.assign(&gauge, self.now.boot, offer));
             let is_urgent = || {

@@ -63,7 +63,7 @@ pub(super) use self::{
     notices::Notice,
     permit::{Fence, Permit, needs_permit},
     recalls::{recall_for, recall_for_calls},
-    room::Room,
+    room::{Room, out_of_memory},
     shards::{ChangedKeys, Guards, LogGroups, is_held, serves, settle},
     trace::Recorder,
     users::Rights,

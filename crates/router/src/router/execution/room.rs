@@ -1,14 +1,18 @@
 //! Decides whether there is memory for a write: on this node, and on the nodes that replicate its shards.
 //!
 //! A write runs if all of them are below their ceilings, after evictions if necessary. If eviction lags, the write waits like
-//! one whose shard has no primary. It is refused only if a node is over its limit and nothing can be evicted.
+//! one whose shard has no primary. It is refused only if a node is over its limit and nothing can be evicted. The share
+//! of a key class is enforced in the same way.
 
 use std::{sync::Arc, time::Duration};
 
+use super::eviction::Trigger;
 use crate::{
+    commands::{CommandError, transactions::request::Call},
     router::Router,
     store::{
-        Key,
+        Key, Store,
+        classes::{ClassId, ClassSet},
         quota::{Mode, Quota},
     },
 };
@@ -24,15 +28,52 @@ pub(in crate::router) enum Room {
     Free,
     /// Memory is being freed: retry the write.
     Later,
-    /// Refuse the write.
-    Full,
+    /// Refuse the write, because this class or else a node is full.
+    Full(Option<ClassId>),
 }
 
 impl Router {
-    /// Evicts as needed for a write of these keys, and returns whether it may run.
+    /// Evicts as needed for these commands, which use `keys`, and returns whether they may run.
     #[inline]
-    pub(in crate::router) fn room_for(&mut self, keys: &[Key<'_>]) -> Room {
-        if self.is_under_pressure() { self.room_under_pressure(Some(keys)) } else { Room::Free }
+    pub(in crate::router) fn room_for(&mut self, keys: &[Key<'_>], calls: &[Call<'_>]) -> Room {
+        if self.is_under_pressure() { self.room_for_calls(keys, calls) } else { Room::Free }
+    }
+
+    #[cold]
+    fn room_for_calls(&mut self, keys: &[Key<'_>], calls: &[Call<'_>]) -> Room {
+        let mut growing = calls.iter().filter(|call| call.needs_memory(&self.node.store)).peekable();
+        if growing.peek().is_none() {
+            return Room::Free;
+        }
+        let classes = self.exceeded_classes(growing);
+        self.room_under_pressure(Some(keys), classes)
+    }
+
+    /// The classes above their share to which these commands write.
+    pub(in crate::router) fn exceeded_classes<'c>(
+        &self,
+        calls: impl IntoIterator<Item = &'c Call<'c>>,
+    ) -> ClassSet {
+        if !self.node.store.classes.may_exceed() {
+            return ClassSet::default();
+        }
+        let ledger = self.node.store.classes.ledger();
+        let keys = calls.into_iter().flat_map(Call::written);
+        keys.filter_map(|(db, name)| ledger.rule().class_of(db, name))
+            .filter(|class| ledger.excess(*class) > 0)
+            .collect()
+    }
+
+    /// Fails if a write of these keys and classes has to be refused. It is for a write that cannot wait for eviction.
+    pub(in crate::router) fn check_room(
+        &mut self,
+        keys: &[Key<'_>],
+        classes: ClassSet,
+    ) -> Result<(), CommandError> {
+        match self.room_under_pressure(Some(keys), classes) {
+            Room::Free | Room::Later => Ok(()),
+            Room::Full(class) => Err(out_of_memory(&self.node.store, class)),
+        }
     }
 
     /// Evicts ahead of a request that learns only under its locks whether and what it writes. Evicting under the locks would
@@ -42,35 +83,51 @@ impl Router {
     pub(in crate::router) fn make_room(&mut self, keys: &[Key<'_>]) -> Room {
         let keys = Some(keys).filter(|keys| !keys.is_empty());
         if self.is_under_pressure() && self.node.lease.holds(self.now.boot) {
-            self.room_under_pressure(keys)
+            self.evict_classes(Trigger::Write);
+            self.room_under_pressure(keys, ClassSet::default())
         } else {
             Room::Free
         }
     }
 
-    /// Whether this node or the node of a replica is short of memory, so that writes need a check.
+    /// Whether this node, a key class or the node of a replica is short of memory, so that writes need a check.
     #[inline]
     pub(in crate::router) fn is_under_pressure(&self) -> bool {
         let (memory, store) = (&self.node.memory, &self.node.store);
         let limit = memory.limit(&self.settings);
-        (limit > 0 && memory.estimate_used(store) > limit) || store.quotas.may_restrict_writes()
+        (limit > 0 && memory.estimate_used(store) > limit)
+            || store.quotas.may_restrict_writes()
+            || store.classes.may_exceed()
     }
 
     /// The slow path of [`Router::room_for`]. `None` stands for a write to any shard.
     #[cold]
-    fn room_under_pressure(&mut self, keys: Option<&[Key<'_>]>) -> Room {
-        let mut room = self.room_here();
+    fn room_under_pressure(&mut self, keys: Option<&[Key<'_>]>, classes: ClassSet) -> Room {
+        // A class makes room from its own keys before the node evicts those of others.
+        let in_classes = classes.iter().map(|class| self.room_in_class(class)).max().unwrap_or(Room::Free);
+        let mut room = in_classes.max(self.room_here());
         if self.node.store.quotas.may_restrict_writes() {
             let node = Arc::clone(&self.node);
             for quota in node.store.quotas.all().iter() {
                 let counts = |key: &Key<'_>| quota.shards().contains(node.store.shard_of(key.slot));
-                if room != Room::Full && keys.is_none_or(|keys| keys.iter().any(counts)) {
+                if room <= Room::Later && keys.is_none_or(|keys| keys.iter().any(counts)) {
                     room = room.max(self.room_on_replica(quota));
                 }
             }
             node.store.quotas.review();
         }
         room
+    }
+
+    /// Checks the share of a class, after a step of eviction.
+    fn room_in_class(&mut self, class: ClassId) -> Room {
+        if !self.evict_class(class, Trigger::Write) {
+            Room::Full(Some(class))
+        } else if self.node.store.classes.ledger().is_above_ceiling(class) {
+            Room::Later
+        } else {
+            Room::Free
+        }
     }
 
     /// Checks the memory of this node, after a step of eviction if it is over its limit.
@@ -85,7 +142,7 @@ impl Router {
             gauge = self.gauge();
             let (memory, policy) = (&self.node.memory, self.settings.policy);
             if !has_evicted && memory.pressure.is_full(&self.node.store, policy, &gauge, self.now.boot) {
-                return Room::Full;
+                return Room::Full(None);
             }
         }
         if gauge.is_above_ceiling() { Room::Later } else { Room::Free }
@@ -98,7 +155,7 @@ impl Router {
         if budget.mode == Mode::Full {
             // If the shards have shrunk since, the next budget may have room.
             let is_outdated = quota.growth() < budget.base;
-            return if is_outdated && !is_overdue() { Room::Later } else { Room::Full };
+            return if is_outdated && !is_overdue() { Room::Later } else { Room::Full(None) };
         }
         if !quota.is_exceeded() {
             return Room::Free;
@@ -108,4 +165,20 @@ impl Router {
         }
         if quota.is_exceeded() && !is_overdue() { Room::Later } else { Room::Free }
     }
+}
+
+/// Counts a refusal for [`Room::Full`], and returns its error.
+#[cold]
+pub(in crate::router) fn out_of_memory(store: &Store, class: Option<ClassId>) -> CommandError {
+    let ledger = store.classes.ledger();
+    // The rule may have changed since the check.
+    let Some((id, class)) = ledger.rule().iter().find(|(id, _)| Some(*id) == class) else {
+        return CommandError::OutOfMemory;
+    };
+    ledger.count_refusal(id);
+    CommandError::made(format!(
+        "OOM command not allowed when key class '{}' uses more than its share of 'maxmemory'. \
+         Remove keys, or raise its max in 'key-classes'.",
+        class.name()
+    ))
 }

@@ -10,11 +10,11 @@ use crate::{
     clients::PortKind,
     commands::{
         Flags, Reply, Run,
-        transactions::request::{Call, Condition, NO_MEMORY, NO_REPLICAS, Transaction},
+        transactions::request::{Call, Condition, NO_REPLICAS, Transaction, discarded},
     },
     router::{
         ConnKey, LogPositions, PendingId, Request, Router, ShardIds,
-        execution::{Executed, Room},
+        execution::{Executed, Room, out_of_memory},
         gate::Quorum,
     },
     store::Key,
@@ -136,10 +136,10 @@ impl Router {
         let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
         let has_scripts = || transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_)));
         if needs_memory {
-            match self.room_for(keys) {
+            match self.room_for(keys, &transaction.calls) {
                 Room::Free => {}
                 Room::Later => return Executed::NotServing,
-                Room::Full => return refuse(&NO_MEMORY, out),
+                Room::Full(class) => return refuse(&discarded(&out_of_memory(&self.node.store, class)), out),
             }
         } else if has_scripts() && self.make_room(keys) == Room::Later {
             return Executed::NotServing;

@@ -7,11 +7,11 @@ use ringfort_protocol::OwnedArgs;
 use crate::{
     commands::{
         Blocking, CommandError, Flags, Handler, Reply, Run, Spread, external::External,
-        generic::on_shards::OnShards,
+        generic::on_shards::OnShards, transactions::request::Call,
     },
     router::{
         LogPositions, PendingId, Request, Router,
-        execution::{Executed, Guards, Room},
+        execution::{Executed, Guards, Room, out_of_memory},
         gate::Quorum,
     },
     store::Key,
@@ -115,10 +115,12 @@ impl Router {
         }
         // A blocked command passed the memory check on arrival.
         if request.command.flags.has(Flags::DENYOOM) && !request.waited {
-            match self.room_for(keys) {
+            match self
+                .room_for(keys, &[Call { command: request.command, args: request.args, db: request.db }])
+            {
                 Room::Free => {}
                 Room::Later => return Executed::NotServing,
-                Room::Full => return refuse(&CommandError::OutOfMemory, out),
+                Room::Full(class) => return refuse(&out_of_memory(&self.node.store, class), out),
             }
         }
         match request.command.run {

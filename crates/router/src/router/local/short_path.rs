@@ -7,11 +7,11 @@ use ringfort_cluster::{Epoch, Offset};
 use super::Seen;
 use crate::{
     clients::Pause,
-    commands::{CommandError, Flags, Handler, Reply},
+    commands::{Flags, Handler, Reply, transactions::request::Call},
     node::Node,
     router::{
         ConnKey, LogPositions, Request, Router,
-        execution::{Executed, Room, Single, serves},
+        execution::{Executed, Room, Single, out_of_memory, serves},
         gate::Quorum,
     },
     store::{Key, Role, Shard},
@@ -77,12 +77,12 @@ impl Router {
             return None;
         }
         self.turn.rely_on_lease(true);
-        if command.flags.has(Flags::DENYOOM) {
-            match self.room_for(&[key]) {
+        if command.flags.has(Flags::DENYOOM) && self.is_under_pressure() {
+            match self.room_for(&[key], &[Call { command, args: seen.args, db }]) {
                 Room::Free => {}
                 Room::Later => return None,
-                Room::Full => {
-                    out.error(&CommandError::OutOfMemory);
+                Room::Full(class) => {
+                    out.error(&out_of_memory(&self.node.store, class));
                     return Some(LogPositions::new());
                 }
             }

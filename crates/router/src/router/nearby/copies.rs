@@ -155,7 +155,8 @@ impl Router {
         // A token means nothing to another incarnation than the one that has issued it.
         let key = |wanted: &Wanted| (wanted.db, wanted.name.clone(), wanted.token_for(grantor));
         let (holder, max_size) = (self.node.id, self.settings.hot_key_max_size);
-        let request = LeaseRequest { holder, max_size, keys: batch.iter().map(key).collect() };
+        let reads = batch.iter().map(|wanted| wanted.reads).collect();
+        let request = LeaseRequest { holder, max_size, keys: batch.iter().map(key).collect(), reads };
         self.call_peer(peer, &LEASE, &request, move |router, grants: Option<Vec<Grant>>| {
             let mut grants = grants.filter(|_| router.links[peer].member() == grantor).into_iter().flatten();
             for wanted in &batch {

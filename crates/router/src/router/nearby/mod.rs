@@ -61,7 +61,9 @@ impl Router {
         request: &impl Serialize,
         then: impl FnOnce(&mut Self, Option<A>) + 'static,
     ) {
-        let args = [command.name.as_bytes(), &codec::encode(request)].into_iter().collect();
+        let args = [command.name.as_bytes(), &codec::encode_in(self.topology().format, request)]
+            .into_iter()
+            .collect();
         self.spawn_detached(move |steps, request| async move {
             let answer = steps.run(Step { to: Some(peer), ..request.step(command, args).into() }).await;
             let answer = body(&answer.reply).and_then(|bytes| codec::decode(bytes).ok());

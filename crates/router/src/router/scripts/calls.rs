@@ -92,9 +92,8 @@ impl Calls {
         if call.command.flags.has(Flags::WRITE) && !self.has_written && router.lacks_replicas(&call) {
             return Err(CommandError::NoReplicas);
         }
-        let needs_memory = call.command.flags.has(Flags::DENYOOM) && !self.rules.ignores_memory;
-        if needs_memory && !self.has_written && router.is_out_of_memory(&call) {
-            return Err(CommandError::OutOfMemory);
+        if !self.has_written && !self.rules.ignores_memory && call.needs_memory(&router.node.store) {
+            router.check_memory(&call, self.rules.exceeded)?;
         }
         Ok(call)
     }

@@ -12,12 +12,13 @@ use crate::{
     },
     router::{
         Executed, LogPositions, OwnedRequest, PeerIndex, PeerLink, PendingId, Request, Router,
-        execution::{Room, workers::Kill},
+        execution::workers::Kill,
         routing::{Answer, Step, Steps, Successors},
         scatter::body,
         transactions::OwnedCall,
     },
     scripting::Sha,
+    store::classes::ClassSet,
 };
 
 // The replies of a node to `KILL`, one for each variant of `Kill`.
@@ -55,7 +56,9 @@ impl Router {
                 b"yes" | b"sync" => Some(CommandError::other("ERR There is no debugger for scripts")),
                 _ => Some(CommandError::other("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
             },
-            About::LoadLibrary | About::RestoreLibraries if self.room_for(&[]) == Room::Full => {
+            About::LoadLibrary | About::RestoreLibraries
+                if self.check_room(&[], ClassSet::default()).is_err() =>
+            {
                 Some(CommandError::OutOfMemory)
             }
             About::Flush => check_flush(request.args).err(),

@@ -10,8 +10,9 @@ use crate::{
         scripting::{Rules, Script, count_of_keys},
         transactions::request::Call,
     },
-    router::{Router, execution::Room},
+    router::Router,
     scripting,
+    store::classes::ClassSet,
 };
 
 /// The index of the first key. The command name, the script and the number of keys come before it.
@@ -69,10 +70,14 @@ impl Router {
         Ok(Some(Prepared::new(code, rules, call.args, key_count)))
     }
 
-    /// Whether a script, or one of its commands, is refused for lack of memory. It does not wait for eviction, since the
-    /// script has done so before it started.
-    pub(super) fn is_out_of_memory(&mut self, call: &Call<'_>) -> bool {
-        self.is_under_pressure() && self.room_for(&self.keys(call.command, call.args)) == Room::Full
+    /// Refuses a script, or one of its commands, if a node, a class that it writes to, or a `declared` class is full. It does
+    /// not wait for eviction, since the script has done so before it started.
+    pub(super) fn check_memory(&mut self, call: &Call<'_>, declared: ClassSet) -> Result<(), CommandError> {
+        if !self.is_under_pressure() {
+            return Ok(());
+        }
+        let classes = self.exceeded_classes([call]).iter().chain(declared.iter()).collect();
+        self.check_room(&self.keys(call.command, call.args), classes)
     }
 
     /// Finds code by `name`, which is a text, a SHA1 or a function name, depending on `kind`.
@@ -99,16 +104,17 @@ impl Router {
         flags: Option<scripting::Flags>,
     ) -> Result<Rules, CommandError> {
         let only_reads = call.command.flags.has(Flags::READONLY);
+        let exceeded = self.exceeded_classes([call]);
         // Without flags, each command is checked when the script calls it.
-        let Some(flags) = flags else { return Ok(Rules { only_reads, ignores_memory: false }) };
+        let Some(flags) = flags else { return Ok(Rules { only_reads, ignores_memory: false, exceeded }) };
         if only_reads && !flags.no_writes {
             return Err(CommandError::other(
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
         }
-        if !flags.no_writes && !flags.allow_oom && self.is_out_of_memory(call) {
-            return Err(CommandError::OutOfMemory);
+        if !flags.no_writes && !flags.allow_oom {
+            self.check_memory(call, exceeded)?;
         }
-        Ok(Rules { only_reads: only_reads || flags.no_writes, ignores_memory: true })
+        Ok(Rules { only_reads: only_reads || flags.no_writes, ignores_memory: true, exceeded })
     }
 }

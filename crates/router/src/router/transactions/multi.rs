@@ -16,7 +16,7 @@ use super::{
 use crate::{
     commands::{
         CommandError, Gather, Reply, Run, Spread,
-        transactions::request::{Call, Condition, NO_MEMORY, NO_REPLICAS, Transaction},
+        transactions::request::{Call, Condition, NO_REPLICAS, Transaction, discarded},
     },
     router::{
         LogPositions, OwnedRequest, Request, Router,
@@ -142,7 +142,7 @@ pub(super) async fn run_by_shard(
         Ok(Outcome::Applied(replies)) => replies,
         Ok(Outcome::Changed | Outcome::Stale) => return fail(Failed::Changed),
         Ok(Outcome::Elsewhere) => return fail(Failed::Moved),
-        Ok(Outcome::Refused(CommandError::OutOfMemory)) => return fail(NO_MEMORY.into()),
+        Ok(Outcome::Refused(error)) if error.is_out_of_memory() => return fail(discarded(&error).into()),
         Ok(Outcome::Refused(CommandError::NoReplicas)) => return fail(NO_REPLICAS.into()),
         Ok(Outcome::Refused(error)) => return fail(error.into()),
         Err(shard) => {

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::{
     commands::{
-        CommandError, Flags, Reply,
+        CommandError, Reply,
         transactions::{
             REQUEST,
             message::Prepare,
@@ -23,9 +23,13 @@ use crate::{
             vote::Vote,
         },
     },
-    router::{execution::Room, gate::Quorum},
+    router::{
+        execution::{Room, out_of_memory},
+        gate::Quorum,
+    },
     store::{
         Core, Key, Shard, Store,
+        classes::ClassId,
         transactions::{Applied, Held, Prepared, TransactionId, Transactions},
     },
 };
@@ -56,8 +60,8 @@ pub(super) trait Host {
     /// Whether the shard has enough in-sync replicas for a write.
     fn quorum(&self) -> Quorum;
 
-    /// Whether there is memory for a write to these keys.
-    fn room_for(&mut self, keys: &[Key<'_>]) -> Room;
+    /// Whether there is memory for these commands, which use `keys`.
+    fn room_for(&mut self, keys: &[Key<'_>], calls: &[Call<'_>]) -> Room;
 
     /// The first condition of a part that does not hold.
     fn broken_condition(
@@ -76,11 +80,13 @@ pub(super) struct Participant<'a, H> {
     host: H,
     store: &'a Store,
     now: BootTime,
+    /// The key class that has caused the vote [`Vote::NoMemory`].
+    full_class: Option<ClassId>,
 }
 
 impl<'a, H: Host> Participant<'a, H> {
     pub(super) fn new(host: H, store: &'a Store, now: BootTime) -> Self {
-        Self { host, store, now }
+        Self { host, store, now, full_class: None }
     }
 
     fn table(&mut self) -> &mut Transactions {
@@ -98,7 +104,11 @@ impl<'a, H: Host> Participant<'a, H> {
         let Some(vote) = vote else { return Timing::NotYet };
         // After a *yes* the reservation takes the place of the locks.
         self.host.shard().unlock(prepare.id);
-        vote.write(out);
+        // The coordinator takes an error as a final *no*, and passes it on to the client.
+        match self.full_class.take() {
+            None => vote.write(out),
+            class => out.error(&out_of_memory(self.store, class)),
+        }
         if vote != Vote::Yes {
             self.table().refuse(prepare.id);
         }
@@ -125,11 +135,14 @@ impl<'a, H: Host> Participant<'a, H> {
         if !only_reads && !recall_leases(&mut self.host.shard().core, &held, self.now) {
             return None;
         }
-        let adds = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
-        match if adds && !options.ignores_memory { self.host.room_for(&keys) } else { Room::Free } {
+        match if options.ignores_memory { Room::Free } else { self.host.room_for(&keys, &transaction.calls) }
+        {
             Room::Free => {}
             Room::Later => return None,
-            Room::Full => return Some(Vote::NoMemory),
+            Room::Full(class) => {
+                self.full_class = class;
+                return Some(Vote::NoMemory);
+            }
         }
         match self.host.broken_condition(options, &transaction, &keys) {
             None => {}
@@ -333,7 +346,7 @@ mod tests {
             Quorum::Met
         }
 
-        fn room_for(&mut self, _: &[Key<'_>]) -> Room {
+        fn room_for(&mut self, _: &[Key<'_>], _: &[Call<'_>]) -> Room {
             self.room
         }
 
@@ -420,7 +433,7 @@ mod tests {
         let mut participant = participant(&store);
         assert_eq!(reply(|out| participant.query(id(1), out)), "+no Now");
         assert_eq!(reply(|out| participant.release(id(2), out)), "+OK Now");
-        participant.host.room = Room::Full;
+        participant.host.room = Room::Full(None);
         assert_eq!(prepare(&mut participant, 3, "a"), "+memory Now");
         participant.host.room = Room::Free;
         for number in 1..=3 {

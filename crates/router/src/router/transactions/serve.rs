@@ -272,8 +272,8 @@ impl Host for Primary<'_, '_> {
         self.router.quorum_of(self.shard)
     }
 
-    fn room_for(&mut self, keys: &[Key<'_>]) -> Room {
-        self.router.room_for(keys)
+    fn room_for(&mut self, keys: &[Key<'_>], calls: &[Call<'_>]) -> Room {
+        self.router.room_for(keys, calls)
     }
 
     fn broken_condition(

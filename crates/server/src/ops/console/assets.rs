@@ -27,6 +27,7 @@ static FILES: &[(&str, &str)] = embed![
     "src/charts/plot.js",
     "src/charts/view.js",
     "src/cluster/notices.js",
+    "src/cluster/classes.js",
     "src/cluster/nodes.js",
     "src/cluster/ring.js",
     "src/cluster/view.js",

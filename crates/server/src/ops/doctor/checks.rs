@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::council::Blocked;
 use serde::Serialize;
 
-use super::{capacity, degradation, durability, load, memory};
+use super::{capacity, classes, degradation, durability, load, memory};
 use crate::{
     control::{
         report::Report,
@@ -82,7 +82,8 @@ const OUTAGES: &[Check] =
 const CHECKS: &[Check] = &[
     silent,
     gone,
-    memory::refused_writes,
+    |cluster| classes::refused_writes(cluster).or_else(|| memory::refused_writes(cluster)),
+    classes::evictable_queues,
     memory::copies_without_room,
     short_of_copies,
     spare,
@@ -460,8 +461,7 @@ pub(super) mod tests {
                 has_old_secret: false,
                 certificate: Some(90 * 86_400),
                 skews_ms: nodes.iter().map(|node| (node.id.clone(), -3)).collect(),
-                load_ns: None,
-                cross_shard: None,
+                ..Report::default()
             };
             Patient { node: node.clone(), report: Ok(report) }
         });

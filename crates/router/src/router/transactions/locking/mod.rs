@@ -41,7 +41,7 @@ use super::{
 };
 use crate::{
     commands::{
-        CommandError, Flags, Run,
+        CommandError, Run,
         error::is_error,
         pubsub::{Message, Source},
         transactions::request::{Call, Condition},
@@ -318,7 +318,7 @@ impl Transaction<'_> {
                 _ => executor.call(&call.as_call(), request.resp).await?,
             };
             deferred.take_events(executor);
-            deferred.needs_memory |= call.command.flags.has(Flags::DENYOOM);
+            deferred.needs_memory |= call.as_call().needs_memory(&executor.node().store);
             // The client's session counts an error that is the whole reply.
             if *scope == Scope::Multi && is_error(&reply) {
                 deferred.run.failures.add(None, &reply);

@@ -191,8 +191,9 @@ impl Driver<'_, '_> {
         } else if flags.has(Flags::WRITE) {
             // As in Redis, only a script's first write is refused for lack of memory.
             let is_first = !mem::replace(&mut calls.has_written, true);
-            self.deferred.needs_memory |=
-                is_first && flags.has(Flags::DENYOOM) && !calls.rules.ignores_memory;
+            self.deferred.needs_memory |= is_first
+                && call.as_call().needs_memory(&self.executor.node().store)
+                && !calls.rules.ignores_memory;
         }
         Ok(reply)
     }

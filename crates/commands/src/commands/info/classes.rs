@@ -1,0 +1,17 @@
+//! The section `Classes` of INFO: one line for each key class.
+
+use std::fmt::{self, Write as _};
+
+use crate::store::{Store, classes::ClassUsage};
+
+pub(super) fn write(out: &mut String, store: &Store) -> fmt::Result {
+    store.classes.ledger().usage().into_iter().try_for_each(|usage| {
+        let ClassUsage { name, keep, keys, bytes, max_bytes, evicted, refused } = usage;
+        let keep = u8::from(keep);
+        write!(
+            out,
+            "class_{name}:keys={keys},bytes={bytes},max_bytes={max_bytes},keep={keep},evicted_keys={evicted},\
+             refused_writes={refused}\r\n"
+        )
+    })
+}

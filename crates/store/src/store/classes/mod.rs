@@ -1,0 +1,145 @@
+//! Key classes: keys that are never evicted, and keys that may use only a share of the memory.
+//!
+//! The class of a key is a function of its database and name ([`KeyClasses`]), so it takes no memory and no space in files.
+//! Each shard counts its keys by class ([`census`]), and publishes the counts in the node's [`Ledger`].
+//!
+//! A new rule starts an empty ledger, and the shards count again in bounded steps. Protection holds immediately, because
+//! eviction checks the current rule under the shard's lock. Shares are enforced once all shards are counted.
+
+mod census;
+mod ledger;
+mod rule;
+
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use arc_swap::{ArcSwap, Guard};
+use ringfort_cluster::ShardId;
+
+pub(super) use self::census::Census;
+pub use self::{
+    ledger::{ClassUsage, Ledger, Tally},
+    rule::{CLASS_LIMIT, Class, InvalidRule, KeyClasses},
+};
+use super::Store;
+use crate::runtime::lock::lock;
+
+/// The position of a class in its rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClassId(u8);
+
+impl ClassId {
+    fn index(self) -> usize {
+        self.0.into()
+    }
+}
+
+/// A set of classes of one rule.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClassSet(u16);
+
+impl ClassSet {
+    /// Whether it has no class.
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Whether it has this class.
+    #[inline]
+    pub fn contains(self, class: ClassId) -> bool {
+        self.0 >> class.0 & 1 == 1
+    }
+
+    /// Its classes, in ascending order.
+    #[inline]
+    pub fn iter(mut self) -> impl Iterator<Item = ClassId> {
+        std::iter::from_fn(move || {
+            let class = (self.0 != 0).then_some(ClassId(self.0.trailing_zeros() as u8))?;
+            self.0 &= self.0 - 1;
+            Some(class)
+        })
+    }
+
+    #[inline]
+    fn insert(&mut self, class: ClassId) {
+        self.0 |= 1 << class.0;
+    }
+}
+
+impl FromIterator<ClassId> for ClassSet {
+    fn from_iter<I: IntoIterator<Item = ClassId>>(classes: I) -> Self {
+        let mut set = Self::default();
+        classes.into_iter().for_each(|class| set.insert(class));
+        set
+    }
+}
+
+/// The key classes of a node.
+#[derive(Debug)]
+pub struct Classes {
+    ledger: ArcSwap<Ledger>,
+    /// Serialises changes of the rule.
+    changing: Mutex<()>,
+    may_exceed: AtomicBool,
+}
+
+impl Classes {
+    pub(super) fn new(shards: u16) -> Self {
+        let ledger = ArcSwap::from_pointee(Ledger::new(Arc::default(), shards));
+        Self { ledger, changing: Mutex::default(), may_exceed: false.into() }
+    }
+
+    /// The current rule with its counts.
+    #[inline]
+    pub fn ledger(&self) -> Guard<Arc<Ledger>> {
+        self.ledger.load()
+    }
+
+    /// Whether a class may be above its share, so that writes have to check [`Ledger::excess`].
+    #[inline]
+    pub fn may_exceed(&self) -> bool {
+        self.may_exceed.load(Relaxed)
+    }
+}
+
+impl Store {
+    /// Puts a rule in force. Classes that keep their name keep their counters.
+    pub fn set_classes(&self, rule: &Arc<KeyClasses>) {
+        let _one_at_a_time = lock(&self.classes.changing);
+        let old = self.classes.ledger.load_full();
+        if *old.rule() != **rule {
+            let ledger = Ledger::new(Arc::clone(rule), self.shards());
+            ledger.inherit_counters(&old);
+            self.classes.ledger.store(Arc::new(ledger));
+        }
+    }
+
+    /// Divides the node's memory `limit` among the classes; 0 means no limit. Call it some times a second.
+    pub fn review_classes(&self, limit: u64) {
+        let ledger = self.classes.ledger();
+        ledger.set_limit(limit);
+        // If this races with a write, the next write of that class sets the flag again.
+        self.classes.may_exceed.store(!ledger.exceeding().is_empty(), Relaxed);
+    }
+
+    /// Does one step of counting a shard under the current rule. Returns `false` if the shard is counted or locked.
+    pub fn count_classes(&self, id: ShardId) -> bool {
+        if self.classes.ledger().is_counted(id) {
+            return false;
+        }
+        let Some(mut shard) = self.try_lock(id) else { return false };
+        shard.advance_census(&self.classes.ledger());
+        self.settle(&mut shard);
+        true
+    }
+
+    /// Whether this node's copy of a shard has kept keys. Keys that are not counted yet may be kept.
+    pub fn has_kept_keys(&self, id: ShardId) -> bool {
+        let ledger = self.classes.ledger();
+        let kept = ledger.rule().kept();
+        if ledger.is_counted(id) { ledger.tally(id, kept).keys > 0 } else { !kept.is_empty() }
+    }
+}

@@ -1,0 +1,166 @@
+"""Key classes: kept keys survive a full cache, and a class stays within its share."""
+
+import json
+import shlex
+import signal
+import subprocess
+
+import pytest
+
+from caches import MIB, Shape, cache, fill, limits_hold, present
+from console import request
+from nodes import CLUSTER_DOOR, PATIENCE, Connection
+
+RULE = "jobs prefix=bull: prefix=rq: keep; sessions db=1 keep max=20%; shop prefix=shop: max=30%"
+
+
+def classes(node):
+    with node.connect() as client:
+        lines = [line.split(":") for line in client("INFO", "classes").decode().split() if ":" in line]
+    return {
+        name.removeprefix("class_"): {key: int(value) for key, value in (pair.split("=") for pair in fields.split(","))}
+        for name, fields in lines
+    }
+
+
+def set_rule(cluster, rule, policy="allkeys-lru"):
+    with cluster.nodes[0].connect() as client:
+        assert client("CONFIG", "SET", "key-classes", rule, "maxmemory-policy", policy) == "OK"
+
+    def is_enforced(node):
+        return sum(figures["max_bytes"] > 0 for figures in classes(node).values()) == rule.count("max=")
+
+    cluster.until("the shares are enforced", lambda: all(map(is_enforced, cluster.nodes)))
+
+
+def findings(cluster, about):
+    command = [cluster.executable, "doctor", "--json", "--node", cluster.nodes[0].name]
+    found = json.loads(subprocess.run(command, capture_output=True, timeout=PATIENCE).stdout)["findings"]
+    return [finding for finding in found if about in finding["what"]]
+
+
+@pytest.fixture(scope="module")
+def shared():
+    with cache([Shape(16)] * 3) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    with shared.nodes[0].connect() as client:
+        assert client("FLUSHALL") == "OK"
+    set_rule(shared, "")
+    set_rule(shared, RULE)
+    return shared
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.nodes[0].connect(timeout=PATIENCE) as client:
+        yield client
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-s3fifo", "volatile-ttl"])
+def test_kept_keys_survive_a_flood_that_is_never_refused(cluster, client, policy):
+    set_rule(cluster, RULE, policy)
+    node = cluster.nodes[0]
+    assert fill(node, "rq:", 12_000, 1000, "EX", "900") == []
+    assert client.pipeline([("SELECT", 1), ("SET", "session", 1, "EX", 900)]) == ["OK", "OK"]
+    with limits_hold(cluster):
+        assert fill(node, "page:", 30_000, 1000, "EX", "3600") == []
+    assert present(node, "rq:", range(12_000)) == 12_000
+    assert client("GET", "session") == b"1"
+
+    def counted(name, *fields):
+        return sum(figures[name][field] for figures in map(classes, cluster.nodes) for field in fields)
+
+    cluster.until("all keys are counted", lambda: counted("default", "keys", "evicted_keys") == 30_000)
+    assert (counted("jobs", "keys"), counted("jobs", "evicted_keys")) == (12_000, 0)
+    metrics = request(node, "GET", "/metrics").body.decode()
+    assert f'ringfort_class_keys{{class="jobs"}} {classes(node)["jobs"]["keys"]}\n' in metrics
+
+
+@pytest.mark.parametrize(("prefix", "size", "holders"), [("shop:", 1000, 3), ("shop:{one}", 50_000, 2)])
+def test_a_class_that_floods_stays_within_its_share(cluster, prefix, size, holders):
+    node, count = cluster.nodes[0], 30 * MIB // size
+    assert fill(node, "page:", 8_000) == []
+    assert fill(node, prefix, count, size, replicated=True) == []
+    shares = [classes(node)["shop"]["bytes"] / (0.3 * 16 * MIB) for node in cluster.nodes]
+    assert sorted(shares)[-holders:] == pytest.approx([1] * holders, abs=0.05)
+    assert present(node, "page:", range(8_000)) == 8_000
+
+
+def test_a_new_share_shrinks_a_class_without_any_write(cluster):
+    assert fill(cluster.nodes[0], "page:", 10_000) == []
+    set_rule(cluster, "pages prefix=page: max=10%")
+    cluster.until(
+        "the class has shrunk",
+        lambda: all(0.08 < classes(node)["pages"]["bytes"] / (16 * MIB) < 0.105 for node in cluster.nodes),
+    )
+
+
+def test_a_full_kept_class_refuses_growth_and_can_be_drained(cluster, client):
+    assert fill(cluster.nodes[0], "rq:", 2_000) == []
+    assert client("RPUSH", "rq:queue", *range(5)) == 5
+    assert client("SET", "page", "v") == "OK"
+    set_rule(cluster, "jobs prefix=rq: keep max=1%; sessions db=1 keep")
+
+    both = "redis.call('set', KEYS[1], 1) return redis.call('set', KEYS[2], 1)"
+    for commands in [
+        [("SET", "rq:new", 1)],
+        [("COPY", "page", "rq:new")],
+        [("MSETNX", "other", 1, "rq:new", 1)],
+        [("MULTI",), ("SET", "other", 1), ("SET", "rq:new", 1), ("EXEC",)],
+        [("MULTI",), ("SET", "rq:new", 1), ("EXEC",)],
+        [("EVAL", both, 2, "other", "rq:new")],
+        [("EVAL", both, 2, "{rq:new}", "rq:new")],
+        [("EVAL", f"#!lua\n{both}", 2, "other", "rq:new")],
+    ]:
+        assert "OOM command not allowed when key class 'jobs'" in str(client.pipeline(commands)[-1]), commands
+        assert client("EXISTS", "other", "rq:new", "{rq:new}") == 0, commands
+    assert findings(cluster, "key classes reached their max: jobs")
+
+    assert client("COPY", "rq:1", "copy") == 1
+    assert client("LMOVE", "rq:queue", "rq:active", "LEFT", "LEFT") == b"0"
+    assert client("BLMOVE", "rq:queue", "rq:{rq:queue}", "LEFT", "LEFT", 1) == b"1"
+    take = "local job = redis.call('rpoplpush', KEYS[1], KEYS[2]) redis.call('set', 'rq:lock', job) return job"
+    assert client("EVAL", take, 2, "rq:queue", "rq:active") == b"4"
+    assert client("DEL", *(f"rq:{number}" for number in range(2_000))) == 2_000
+    assert client("SET", "rq:new", 1) == "OK"
+
+
+def test_kept_keys_that_fill_the_memory_are_refused_and_never_evicted(cluster):
+    with limits_hold(cluster):
+        errors = fill(cluster.nodes[0], "rq:", 30_000)
+    assert errors and all(error.startswith("OOM ") for error in errors)
+    assert present(cluster.nodes[0], "rq:", range(30_000)) == 30_000 - len(errors)
+    assert findings(cluster, "kept keys fill the memory")
+
+
+def test_the_rule_that_the_doctor_prints_protects_the_queues(cluster, client):
+    set_rule(cluster, "jobs prefix=a\\x20b max=5%")
+    assert client("MSET", "rq:job:1", 1, "bull:mail:1", 1) == "OK"
+    (finding,) = findings(cluster, "job queues can be evicted: BullMQ, RQ")
+    subprocess.run(shlex.split(finding["mend"][0]), check=True, capture_output=True)
+    assert findings(cluster, "job queues") == []
+    assert client("CONFIG", "GET", "key-classes")[1].endswith(b" keep; jobs prefix=a\\x20b max=5%")
+
+
+def test_the_rule_is_the_same_on_all_nodes_whichever_port_sets_it(cluster, client):
+    with Connection(cluster.nodes[1].door(CLUSTER_DOOR)) as other:
+        assert other("CONFIG", "SET", "key-classes", "a db=3 keep") == "OK"
+    assert "literal text" in str(client("CONFIG", "SET", "key-classes", "a prefix=rq:* keep"))
+    assert [list(classes(node)) for node in cluster.nodes] == [["a", "default"]] * 3
+
+
+def test_a_smaller_node_loads_all_kept_keys_of_its_snapshot():
+    with cache([Shape(32)], "volatile-lru", "--save", "3600 1") as cluster:
+        (node,) = cluster.nodes
+        set_rule(cluster, RULE, "volatile-lru")
+        assert fill(node, "rq:", 1_000) + fill(node, "page:", 20_000) == []
+        node.signal(signal.SIGTERM)
+        assert node.wait() == 0
+        node.arguments += ["--maxmemory", "8mb"]
+        cluster.start(node)
+        assert present(node, "rq:", range(1_000)) == 1_000
+        assert present(node, "page:", range(20_000)) < 10_000
