@@ -76,7 +76,7 @@ def test_kept_keys_survive_a_flood_that_is_never_refused(cluster, client, policy
 
     cluster.until("all keys are counted", lambda: counted("default", "keys", "evicted_keys") == 30_000)
     assert (counted("jobs", "keys"), counted("jobs", "evicted_keys")) == (12_000, 0)
-    metrics = request(node, "GET", "/metrics").body.decode()
+    metrics = request(node, "GET", "/metrics").text
     assert f'ringfort_class_keys{{class="jobs"}} {classes(node)["jobs"]["keys"]}\n' in metrics
 
 
@@ -95,7 +95,7 @@ def test_a_new_share_shrinks_a_class_without_any_write(cluster):
     set_rule(cluster, "pages prefix=page: max=10%")
     cluster.until(
         "the class has shrunk",
-        lambda: all(0.08 < classes(node)["pages"]["bytes"] / (16 * MIB) < 0.105 for node in cluster.nodes),
+        lambda: 0.095 < sum(classes(node)["pages"]["bytes"] for node in cluster.nodes) / (48 * MIB) < 0.105,
     )
 
 

@@ -370,7 +370,7 @@ mod tests {
         assert!(
             policy("other")
                 .unwrap_err()
-                .ends_with("allkeys-random, noeviction, allkeys-s3fifo, volatile-s3fifo")
+                .ends_with("allkeys-lrm, noeviction, allkeys-s3fifo, volatile-s3fifo")
         );
     }
 }

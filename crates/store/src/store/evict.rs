@@ -323,6 +323,6 @@ mod tests {
         for name in Policy::names() {
             assert_eq!(Policy::from_name(&name.to_uppercase()).map(Policy::name), Some(name));
         }
-        assert_eq!((Policy::names().count(), Policy::from_name("lru")), (10, None));
+        assert_eq!((Policy::names().count(), Policy::from_name("lru")), (12, None));
     }
 }

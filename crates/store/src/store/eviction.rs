@@ -573,7 +573,7 @@ mod tests {
             bench.evictor.policy = Policy::AllKeysLru;
             let shard = bench.store.lock(ShardId(id));
             let (evictor, rules) = (&mut bench.evictor, bench.rules);
-            shard.sample_keys(false, 5, &mut || 0, |sample| {
+            shard.sample_keys(Victims::default(), 5, &mut || 0, |sample| {
                 evictor.pool.push(Candidate::new(ShardId(id), sample, rules.policy));
             });
         }
@@ -581,10 +581,14 @@ mod tests {
         bench.rules.access.now += 1_000;
         bench.read("k0");
         bench.evictor.take_best(2, &bench.rules, || 0);
+        let ledger = bench.store.classes.ledger();
         let best = bench.evictor.chosen.pop().unwrap();
-        assert!(!bench.store.lock(best.shard).evict(&best, Policy::AllKeysLru), "k0 is not what it was");
+        assert!(
+            !bench.store.lock(best.shard).evict(&best, Policy::AllKeysLru, &ledger, Target::Node),
+            "k0 is not what it was"
+        );
         let best = bench.evictor.chosen.pop().unwrap();
-        assert!(bench.store.lock(best.shard).evict(&best, Policy::AllKeysLru));
+        assert!(bench.store.lock(best.shard).evict(&best, Policy::AllKeysLru, &ledger, Target::Node));
         assert!(bench.has("k0") && !bench.has("k1"));
     }
 

@@ -189,10 +189,10 @@ mod tests {
         let mut clock = fresh(1_000, false);
         clock = after_use(clock, 1_000 + BURST - 1);
         assert_eq!(clock, fresh(1_000, false));
-        let at = |now| rank(clock, now, Some(100));
-        let once = at(3_000);
+        let at = |clock, now| rank(clock, now, Some(100));
+        let once = at(clock, 3_000);
         clock = after_use(clock, 2_000);
-        assert!(at(4_000) * 31 < once, "{} {once}", at(4_000));
+        assert!(at(clock, 4_000) * 31 < once, "{} {once}", at(clock, 4_000));
         for time in [3_000, 4_000, 5_000, 6_000] {
             clock = after_use(clock, time);
         }
