@@ -1,5 +1,5 @@
 //! Copies a shard step by step while commands change it: the entries that a step visits under the shard's lock become
-//! records. Replicas and snapshots are made in this way.
+//! records. Replicas are made in this way.
 
 use ringfort_cluster::Member;
 
@@ -7,7 +7,7 @@ use crate::{
     commands::{rebuild, transactions::shard as transactions},
     store::{
         Shard,
-        copy::{Copy, LeftOut, Part},
+        copy::{Copy, Part},
         log::put_record,
     },
 };
@@ -21,11 +21,9 @@ const VISITS: usize = 1024;
 /// How many entries are prefetched together: in the order of their hashes, they lie anywhere in memory.
 const PREFETCHED: usize = 32;
 
-/// Begins a copy of a shard for `to`. An earlier one for the same member is dropped. The copy does without large values if
-/// they are to be `left_out`: see [`LeftOut`].
-pub fn begin(shard: &mut Shard, to: Member, left_out: Option<LeftOut>) {
+/// Begins a copy of a shard for `to`. An earlier one for the same member is dropped.
+pub fn begin(shard: &mut Shard, to: Member) {
     let mut copy = Copy::new(to, shard.slots().start);
-    copy.left_out = left_out;
     copy.backlog = shard.core.transactions.as_deref_mut().map_or_else(Vec::new, transactions::records);
     if let Some(rule) = shard.core.slot_rule_record() {
         put_record(&mut copy.backlog, 0, rule.iter().map(Vec::as_slice));
@@ -75,7 +73,7 @@ fn step_by(slice: usize, shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) 
         if records.len() >= most {
             break;
         }
-        if let Some(part) = copy.next_part() {
+        if let Some(part) = copy.parts.last_mut() {
             if !next_part(shard, part, records) {
                 copy.parts.pop();
             }
@@ -83,11 +81,11 @@ fn step_by(slice: usize, shard: &Shard, copy: &mut Copy, records: &mut Vec<u8>) 
             if visit % PREFETCHED == 0 {
                 shard.prefetch_walk(at, PREFETCHED);
             }
-            copy.at = shard.walk_for_copy(at, 1, |db, key, value, deadline| {
-                if !copy.puts_off(db, key, value) {
-                    rebuild::records(db, key, value, deadline, records);
-                }
-            });
+            copy.at =
+                shard.walk_for_copy(at, 1, |db, key, value, deadline| match Part::begin(db, key, value) {
+                    Some(part) => copy.parts.push(part),
+                    None => rebuild::records(db, key, value, deadline, records),
+                });
         }
     }
     copy.is_complete()

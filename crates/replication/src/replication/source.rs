@@ -415,7 +415,7 @@ impl Source {
         let Some(mut shard) = self.lock(&node, id).filter(|shard| leads(shard, follower.epoch)) else {
             return;
         };
-        copying::begin(&mut shard, self.to, None);
+        copying::begin(&mut shard, self.to);
         let end = shard.core.log.end();
         self.attach(&mut shard, end);
         self.next_clock = (!self.follows_all && reads::are_shared(&node)).then(|| shard.first_position());

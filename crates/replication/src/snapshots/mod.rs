@@ -6,17 +6,15 @@
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | [`copying`] | copies a shard as it is at one moment |
-//! | [`large`] | writes the large values of a shard without a copy |
+//! | [`section`] | writes a shard as it is at one instant |
 //! | [`saving`] | writes the node's file |
 //! | [`kept`] | finds, completes and removes snapshots on this node's disk |
 //! | [`loading`] | fills shards from a file |
 
-pub mod copying;
 pub mod kept;
-mod large;
 pub mod loading;
 pub mod saving;
+mod section;
 #[cfg(test)]
 mod tests;
 

@@ -13,19 +13,14 @@ use std::{
 
 use ringfort_cluster::{ShardId, host};
 
-use super::{
-    Report, TRANSACTIONS,
-    copying::{Copied, copy},
-    is_reserved, kept,
-};
+use super::{Report, kept, section};
 use crate::{
     commands::{
         connection::REDIS_VERSION,
         info::{Of, changes},
-        transactions::shard as transactions,
     },
     dump::{
-        manifest::{self, SavedFile, Section},
+        manifest::{SavedFile, Section},
         rdb::Writer,
     },
     env::blocking,
@@ -34,7 +29,6 @@ use crate::{
         snapshots::{BUSY, Outcome, Part, Then, Work},
     },
     runtime::{lock::lock, rest::rest, tasks},
-    store::{Shard, copy::Position},
 };
 
 /// After this time without a question, the leader of a save counts as gone.
@@ -51,9 +45,6 @@ const GIVE_UP_PAUSE: Duration = Duration::from_millis(5);
 /// Bytes after which the file is synced, so that the disk never has much to write at once: the council's log is there,
 /// too.
 const SYNC_EACH: u64 = 32 << 20;
-
-/// Keys that are written before errors are looked at.
-const KEYS_AT_ONCE: usize = 1_024;
 
 /// Writes these shards, too. Returns how far the part is.
 pub(super) fn save(node: &Arc<Node>, id: &str, shards: Vec<ShardId>) -> Report {
@@ -231,31 +222,9 @@ fn write_shards(node: &Node, part: &Part, writer: &mut Writer<Steady>) -> io::Re
     }
     let mut sections = Vec::new();
     while let Some(id) = next(node, part)? {
-        let goes_on = || lock(&part.work).then != Then::GiveUp;
-        let start = writer.mark()?;
-        writer.begin_section()?;
-        match copy(node, id, part.is_last, writer, goes_on)? {
-            Copied::Whole { mut rest, written, at: (epoch, offset), is_primary } => {
-                // The last saves of all nodes have the final state of each shard, so open transactions can be decided
-                // after a restart. Other saves take each shard at a different time.
-                rest.core.transactions.take_if(|_| !part.is_last);
-                let table = rest.core.transactions.as_deref_mut().map(transactions::records);
-                if let Some(records) = table.filter(|records| !records.is_empty()) {
-                    writer.fact(TRANSACTIONS, &records)?;
-                }
-                let mut section = write_rest(&rest, written, node.clock.wall_ms(), writer)?;
-                let topology = node.topology.load();
-                let position = manifest::Position::of_copy(topology.shard(id), epoch, offset);
-                section.position = Some(position);
-                section.is_final = part.is_last && is_primary && position.epoch == epoch;
-                sections.push(section);
-            }
-            Copied::Missed => {
-                writer.go_back(&start)?;
-                lock(&part.work).missed.push(id);
-            }
-            Copied::Stopped => return Err(given_up()),
-            Copied::Broken => return Err(io::Error::other(format!("shard {id} could not be copied"))),
+        match section::write(node, part, id, writer)? {
+            Some(section) => sections.push(section),
+            None => lock(&part.work).missed.push(id),
         }
     }
     Ok(sections)
@@ -268,7 +237,7 @@ fn next(node: &Node, part: &Part) -> io::Result<Option<ShardId>> {
         let Work { then, shards, is_busy, .. } = &mut *work;
         *is_busy = false;
         match then {
-            Then::GiveUp => return Err(given_up()),
+            Then::GiveUp => return Err(section::aborted()),
             _ if !shards.is_empty() => {
                 *is_busy = true;
                 return Ok(shards.pop_front());
@@ -282,28 +251,6 @@ fn next(node: &Node, part: &Part) -> io::Result<Option<ShardId>> {
             return Err(io::Error::other(LEADER_GONE));
         }
     }
-}
-
-fn given_up() -> io::Error {
-    io::Error::other("the save was aborted")
-}
-
-/// Writes the keys of a shard that have not expired at `now`, and ends its section, which has some `keys` already.
-fn write_rest(shard: &Shard, keys: u64, now: u64, writer: &mut Writer<impl Write>) -> io::Result<Section> {
-    let (mut keys, mut written) = (keys, Ok(()));
-    let mut from = Some(Position { slot: shard.slots().start, db: 0, hash: 0 });
-    while let Some(at) = from {
-        from = shard.walk_for_copy(at, KEYS_AT_ONCE, |db, name, value, deadline| {
-            if written.is_ok() && deadline.is_none_or(|deadline| deadline > now || is_reserved(shard, name)) {
-                written = writer.key(db, name, deadline, value, now);
-                keys += 1;
-            }
-        });
-        std::mem::replace(&mut written, Ok(()))?;
-    }
-    let extent = writer.end_section()?;
-    let (offset, length, checksum) = (extent.offset, extent.length, format!("{:016x}", extent.checksum));
-    Ok(Section { shard: shard.core.id.0, keys, offset, length, checksum, ..Section::default() })
 }
 
 /// A file that is synced now and then while it is written. The thread rests after each piece.

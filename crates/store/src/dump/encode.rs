@@ -9,12 +9,13 @@ use super::{
 };
 use crate::store::{
     Object, Value,
+    frozen::Overlay,
     objects::{
         hash::{HashRef, Parts},
         list::ListRef,
         set::SetRef,
         stream::{Stream, StreamId},
-        zset::{ZSet, ZSetRef},
+        zset::ZSetRef,
     },
     packed::Item,
 };
@@ -33,20 +34,43 @@ pub fn encode(value: Value<'_>, now: u64) -> Option<Vec<u8>> {
     if let Some(extended) = Stream::of(value).filter(|stream| stream.is_extended()) {
         return Some(stream::encode_extended(extended));
     }
-    let (fields, version) = if has_dated_fields(value, now) {
-        (Fields::WithDeadlines, VALKEY_9)
-    } else {
-        (Fields::Plain, VERSION)
-    };
+    let source = Source { value, overlay: None, now };
+    let (fields, version) =
+        if source.has_dated_fields() { (Fields::WithDeadlines, VALKEY_9) } else { (Fields::Plain, VERSION) };
     let mut out = vec![0];
-    out[0] = append(value, now, fields, &mut out)?;
+    out[0] = append(source, fields, &mut out)?;
     seal(&mut out, version);
     Some(out)
 }
 
-/// Whether a value is a hash that has fields with deadlines at `now`.
-pub(super) fn has_dated_fields(value: Value<'_>, now: u64) -> bool {
-    HashRef::of(value, now).is_some_and(HashRef::is_dated)
+/// A value to encode.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) value: Value<'a>,
+    /// With an overlay, the original value is encoded.
+    pub(super) overlay: Option<&'a Overlay>,
+    /// Fields of a hash that have expired at this time are left out.
+    pub(super) now: u64,
+}
+
+impl Source<'_> {
+    /// Whether it is a hash that has fields with deadlines.
+    pub(super) fn has_dated_fields(self) -> bool {
+        HashRef::of(self.value, self.now).is_some_and(|hash| self.live_fields(hash).1)
+    }
+
+    /// The number of bytes or elements to encode, if the value now has `current`.
+    fn len(self, current: usize) -> usize {
+        self.overlay.map_or(current, Overlay::len)
+    }
+
+    /// See [`Overlay::live_fields`].
+    fn live_fields(self, hash: HashRef<'_>) -> (usize, bool) {
+        match (hash, self.overlay) {
+            (HashRef::Large(hash, now), Some(overlay)) => overlay.live_fields(hash, now),
+            _ => (hash.len(), hash.is_dated()),
+        }
+    }
 }
 
 /// About how many bytes one part has.
@@ -56,10 +80,10 @@ const PART: usize = 64 << 10;
 const PART_ELEMENTS: usize = 1_024;
 
 /// How many elements are encoded before the length of a part is looked at.
-const ELEMENTS_AT_ONCE: usize = 32;
+const ELEMENTS_AT_ONCE: usize = 8;
 
-/// What is left of a value that is encoded part by part. The value must stay as it is meanwhile.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What is left of a value that is encoded part by part. Changes meanwhile need an overlay.
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Rest {
     /// Nothing.
     Nothing,
@@ -69,29 +93,30 @@ pub(super) enum Rest {
     Nodes(usize),
     /// The members of a set, or the fields of a hash, from this hash on.
     Hashes(u32),
-    /// This many members of a sorted set. They go from the last to the first, so that Redis adds each at the front when it
-    /// reads them.
-    Members(usize),
+    /// The members of a sorted set below this score and member. They go from the last to the first, so that Redis adds each
+    /// at the front when it reads them.
+    Members(Option<(f64, Box<[u8]>)>),
     /// The blocks of a stream from this id on, and what follows them.
     Blocks(StreamId),
 }
 
 /// Appends a value without its type, and returns the type. Fields that have expired at `now` are left out; `None` if
 /// there are no others.
-pub(super) fn append(value: Value<'_>, now: u64, fields: Fields, out: &mut Vec<u8>) -> Option<u8> {
-    let (kind, mut rest) = begin(value, now, fields, out)?;
+fn append(source: Source<'_>, fields: Fields, out: &mut Vec<u8>) -> Option<u8> {
+    let (kind, mut rest) = begin(source, fields, out)?;
     while rest != Rest::Nothing {
-        rest = go_on(value, now, fields, rest, out);
+        rest = go_on(source, fields, rest, out);
     }
     Some(kind)
 }
 
 /// Appends the first part of a value, which is all of a small one. Returns its type and what is left.
-pub(super) fn begin(value: Value<'_>, now: u64, fields: Fields, out: &mut Vec<u8>) -> Option<(u8, Rest)> {
+pub(super) fn begin(source: Source<'_>, fields: Fields, out: &mut Vec<u8>) -> Option<(u8, Rest)> {
+    let Source { value, overlay, now } = source;
     if let Value::Shared(bytes) = value
-        && bytes.len() > PART
+        && (bytes.len() > PART || overlay.is_some())
     {
-        put_len(out, bytes.len());
+        put_len(out, source.len(bytes.len()));
         return Some((types::STRING, Rest::Bytes(0)));
     }
     if let Some(bytes) = value.as_string() {
@@ -103,36 +128,56 @@ pub(super) fn begin(value: Value<'_>, now: u64, fields: Fields, out: &mut Vec<u8
         return Some((types::LIST_QUICKLIST_2, Rest::Nodes(0)));
     }
     if let Some(value) = SetRef::of(value) {
-        return Some(set(value, out));
+        return Some(set(value, source.len(value.len()), out));
     }
     if let Some(value) = HashRef::of(value, now) {
-        return if value.is_empty() { None } else { Some(hash(value, fields, out)) };
+        let (len, _) = source.live_fields(value);
+        return (len > 0).then(|| hash(value, len, fields, out));
     }
     match Stream::of(value) {
         Some(value) => {
             put_len(out, value.blocks().len());
             Some((types::STREAM_2, Rest::Blocks(StreamId::MIN)))
         }
-        None => Some(zset(ZSetRef::of(value)?, out)),
+        None => ZSetRef::of(value).map(|value| zset(value, source.len(value.len()), out)),
     }
 }
 
 /// Appends the next part of a value. Returns what is left after it.
-pub(super) fn go_on(value: Value<'_>, now: u64, fields: Fields, rest: Rest, out: &mut Vec<u8>) -> Rest {
+pub(super) fn go_on(source: Source<'_>, fields: Fields, rest: Rest, out: &mut Vec<u8>) -> Rest {
+    let Source { value, overlay, now } = source;
     match (rest, value) {
         (Rest::Bytes(from), Value::Shared(bytes)) => {
-            let end = bytes.len().min(from + PART);
-            out.extend_from_slice(&bytes[from..end]);
-            if end < bytes.len() { Rest::Bytes(end) } else { Rest::Nothing }
+            let len = source.len(bytes.len());
+            let end = len.min(from + PART);
+            match overlay {
+                Some(overlay) => overlay.read_bytes(bytes, from..end, out),
+                None => out.extend_from_slice(&bytes[from..end]),
+            }
+            if end < len { Rest::Bytes(end) } else { Rest::Nothing }
         }
         (Rest::Nodes(from), value) => ListRef::of(value).map_or(Rest::Nothing, |list| nodes(list, from, out)),
         (Rest::Hashes(from), Value::Big(Object::Set(set))) => elements(from, out, |from, out| {
-            set.scan(from, ELEMENTS_AT_ONCE, |member| put_string(out, member))
+            let put = |member: &[u8]| put_string(out, member);
+            match overlay {
+                Some(overlay) => overlay.scan_members(set, from, ELEMENTS_AT_ONCE, put),
+                None => set.scan(from, ELEMENTS_AT_ONCE, put),
+            }
         }),
         (Rest::Hashes(from), Value::Big(Object::Hash(hash))) => elements(from, out, |from, out| {
-            hash.scan(from, ELEMENTS_AT_ONCE, |parts| put_field(parts, now, fields, out))
+            let put = |parts: Parts<'_>| put_field(parts, now, fields, out);
+            match overlay {
+                Some(overlay) => overlay.scan_fields(hash, from, ELEMENTS_AT_ONCE, put),
+                None => hash.scan(from, ELEMENTS_AT_ONCE, put),
+            }
         }),
-        (Rest::Members(left), Value::Big(Object::ZSet(zset))) => members(zset, left, out),
+        (Rest::Members(bound), Value::Big(Object::ZSet(zset))) => {
+            let bound = bound.as_ref().map(|(score, member)| (*score, &**member));
+            match overlay {
+                Some(overlay) => members(overlay.scores_below(zset, bound), out),
+                None => members(zset.below(bound).map(|member| (member, true)), out),
+            }
+        }
         (Rest::Blocks(from), Value::Big(Object::Stream(value))) => blocks(value, from, out),
         _ => Rest::Nothing,
     }
@@ -164,23 +209,19 @@ fn elements(from: u32, out: &mut Vec<u8>, mut some: impl FnMut(u32, &mut Vec<u8>
     Rest::Hashes(from)
 }
 
-fn members(zset: &ZSet, left: usize, out: &mut Vec<u8>) -> Rest {
-    let (start, mut left) = (out.len(), left);
-    for _ in 0..PART_ELEMENTS / ELEMENTS_AT_ONCE {
-        let from = left.saturating_sub(ELEMENTS_AT_ONCE);
-        for (member, score) in zset.range(from..left).rev() {
+/// Appends one part of these scores and members. Each comes with whether it belongs to the value.
+fn members<'a>(members: impl Iterator<Item = ((f64, &'a [u8]), bool)>, out: &mut Vec<u8>) -> Rest {
+    let start = out.len();
+    for (((score, member), belongs), visited) in members.zip(1..) {
+        if belongs {
             put_string(out, member);
             out.extend_from_slice(&score.to_le_bytes());
         }
-        left = from;
-        if left == 0 {
-            return Rest::Nothing;
-        }
-        if out.len() - start >= PART {
-            break;
+        if visited == PART_ELEMENTS || out.len() - start >= PART {
+            return Rest::Members(Some((score, member.into())));
         }
     }
-    Rest::Members(left)
+    Rest::Nothing
 }
 
 fn blocks(value: &Stream, from: StreamId, out: &mut Vec<u8>) -> Rest {
@@ -196,7 +237,7 @@ fn blocks(value: &Stream, from: StreamId, out: &mut Vec<u8>) -> Rest {
 }
 
 /// Writes a packed set member by member, too: Redis reads sets in a listpack only since 7.2.
-fn set(set: SetRef<'_>, out: &mut Vec<u8>) -> (u8, Rest) {
+fn set(set: SetRef<'_>, len: usize, out: &mut Vec<u8>) -> (u8, Rest) {
     if let SetRef::Ints(bytes) = set {
         let mut blob = Vec::new();
         intset::encode(bytes, &mut blob);
@@ -204,7 +245,7 @@ fn set(set: SetRef<'_>, out: &mut Vec<u8>) -> (u8, Rest) {
         out.extend_from_slice(&blob);
         return (types::SET_INTSET, Rest::Nothing);
     }
-    put_len(out, set.len());
+    put_len(out, len);
     if let SetRef::Large(_) = set {
         return (types::SET, Rest::Hashes(0));
     }
@@ -212,12 +253,12 @@ fn set(set: SetRef<'_>, out: &mut Vec<u8>) -> (u8, Rest) {
     (types::SET, Rest::Nothing)
 }
 
-fn hash(hash: HashRef<'_>, fields: Fields, out: &mut Vec<u8>) -> (u8, Rest) {
+fn hash(hash: HashRef<'_>, len: usize, fields: Fields, out: &mut Vec<u8>) -> (u8, Rest) {
     if let HashRef::Small(run) = hash {
         put_listpack(out, run);
         return (types::HASH_LISTPACK, Rest::Nothing);
     }
-    put_len(out, hash.len());
+    put_len(out, len);
     let kind = if fields == Fields::Plain { types::HASH } else { types::HASH_2 };
     (kind, Rest::Hashes(0))
 }
@@ -234,13 +275,13 @@ fn put_field(parts: Parts<'_>, now: u64, fields: Fields, out: &mut Vec<u8>) {
     }
 }
 
-fn zset(zset: ZSetRef<'_>, out: &mut Vec<u8>) -> (u8, Rest) {
+fn zset(zset: ZSetRef<'_>, len: usize, out: &mut Vec<u8>) -> (u8, Rest) {
     if let ZSetRef::Small(run) = zset {
         put_listpack(out, run);
         return (types::ZSET_LISTPACK, Rest::Nothing);
     }
-    put_len(out, zset.len());
-    (types::ZSET_2, Rest::Members(zset.len()))
+    put_len(out, len);
+    (types::ZSET_2, Rest::Members(None))
 }
 
 fn put_item(out: &mut Vec<u8>, item: Item<'_>) {

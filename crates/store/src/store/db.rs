@@ -30,6 +30,7 @@ use super::{
     entry::{Entry, Expiry, Spot},
     evict::Access,
     feed::By,
+    frozen::Overlay,
     heap::Content,
     key::Key,
     log::put_record,
@@ -437,6 +438,14 @@ pub(super) enum Owned {
 }
 
 impl Owned {
+    pub(super) fn value(&self) -> Value<'_> {
+        match self {
+            Self::Small(Encoding::Str, bytes) => Value::Str(bytes),
+            Self::Small(encoding, bytes) => Value::Packed(*encoding, bytes),
+            Self::Object(object) => Value::of(object),
+        }
+    }
+
     /// A copy of a small value; `None` for a large one.
     pub(super) fn small(value: Value<'_>) -> Option<Self> {
         match value {
@@ -450,11 +459,7 @@ impl Owned {
 impl Taken {
     /// The value.
     pub fn value(&self) -> Value<'_> {
-        match &self.content {
-            Owned::Small(Encoding::Str, bytes) => Value::Str(bytes),
-            Owned::Small(encoding, bytes) => Value::Packed(*encoding, bytes),
-            Owned::Object(object) => Value::of(object),
-        }
+        self.content.value()
     }
 
     /// Its deadline in Unix milliseconds.
@@ -547,6 +552,7 @@ impl<'k> Edit<'_, 'k> {
     /// Gives the key a value that was taken from another one, with its deadline.
     pub fn put_back(&mut self, taken: Taken) {
         let Taken { clock, deadline, content } = taken;
+        let clock = if self.access.lrm { self.access.tick() } else { clock };
         match content {
             Owned::Small(encoding, bytes) => {
                 self.put_content(clock, deadline, Content::Small(encoding, &[&bytes]));
@@ -630,7 +636,9 @@ impl<'k> Edit<'_, 'k> {
         let place = self.occupied();
         self.note_use(place);
         let is_recording = self.shard.core.tracks(self.db, self.key);
-        let change = |object: &mut Object| Some(track(T::of(object)?, is_recording, change));
+        let change = |object: &mut Object, overlay: Option<&mut Overlay>| {
+            Some(track(T::of(object)?, is_recording, overlay, change))
+        };
         let (result, inverses) =
             self.shard.object(self.db, place, change).expect("only large values are changed as objects")?;
         if let Some(inverses) = inverses {
@@ -719,8 +727,8 @@ impl<'k> Edit<'_, 'k> {
         true
     }
 
-    /// Removes the key and returns its value. If an undo record needs a large value, the caller gets a copy. That costs
-    /// no more than logging the value under its new key.
+    /// Removes the key and returns its value. If an undo record or a freeze needs a large value, the caller gets a copy.
+    /// That costs no more than logging the value under its new key.
     pub fn take(&mut self) -> Option<Taken> {
         let place = self.place?;
         self.mark();
@@ -728,7 +736,10 @@ impl<'k> Edit<'_, 'k> {
         let entry = self.shard.entry(self.db, place);
         let (clock, deadline, small) = (self.note_use(place), entry.deadline(), Owned::small(entry.value()));
         let content = match self.shard.remove(self.db, place) {
-            Some(object) if self.shard.core.tracks(self.db, self.key) => {
+            Some(object)
+                if self.shard.core.tracks(self.db, self.key)
+                    || self.shard.core.heir_of(&object).is_some() =>
+            {
                 let copy = object.clone();
                 self.retire(Some(object));
                 Owned::Object(copy)
@@ -818,6 +829,9 @@ impl<'k> Edit<'_, 'k> {
             if self.shard.core.undo.is_some() {
                 self.shard.save(self.db, self.key, self.place);
             }
+            if self.shard.core.frozen.is_some() {
+                self.shard.save_original(self.db, self.key, self.place);
+            }
             // Write commands have waited for the recall. After any other change, a lease must not be renewed with the old value.
             self.shard.core.recall_unclaimed(self.key.hash);
             self.shard.core.note_change(self.db, self.key);
@@ -838,7 +852,9 @@ impl Core {
     pub(super) fn drop_later(&mut self, object: Option<Box<Object>>) {
         let Some(object) = object else { return };
         let least = if let Object::Str(_) = *object { Self::DROP_STRING_LATER } else { Self::DROP_LATER };
-        if object.heap_bytes() >= least {
+        if let Some(heir) = self.heir_of(&object) {
+            *heir = Some(object);
+        } else if object.heap_bytes() >= least {
             self.dropped.push(Dropped::Object(object));
         }
     }

@@ -144,8 +144,12 @@ impl Expired<'_> {
         let (core, db) = (&mut *self.core, self.db);
         let entry = Entry::new(spot, self.heap);
         let (before, class) = (entry.footprint(), entry.size_class());
+        let overlay = core.frozen.as_mut().and_then(|frozen| {
+            frozen.save(db, key_of(&entry, self.slot), Some(&entry));
+            frozen.before_change(entry.object()?)
+        });
         let Some(Object::Hash(hash)) = self.heap.object_mut(spot.at) else { return false };
-        let gone = hash.take_due(self.now, *self.fields);
+        let gone = hash.take_due(self.now, *self.fields, overlay);
         if gone.is_empty() {
             return false;
         }
@@ -220,6 +224,9 @@ impl Core {
     /// Logs the removal of an entry that expired or was evicted, and notes the change of its key.
     pub(super) fn log_removal(&mut self, db: u8, slot: u16, entry: &Entry<'_>, by: By) {
         let key = key_of(entry, slot);
+        if let Some(frozen) = &mut self.frozen {
+            frozen.save(db, key, Some(entry));
+        }
         self.note_change(db, key);
         self.touch(db, key, true, by);
         self.log_effect(db, Some(key), [b"DEL", key.bytes].into_iter());

@@ -23,6 +23,7 @@ use super::{
     allocated,
     item::{self, Item, OBJECT, Parts},
     prefetch::{Regions, prefetch},
+    relocate,
     value::{Encoding, INLINE_STRING, Object},
 };
 
@@ -430,6 +431,25 @@ impl Heap {
             // Some of it was moved into free blocks instead.
             bytes.shrink_to(allocated(bytes.len() + self.bytes / SPARE));
         }
+    }
+
+    /// An upper bound of the numbers of segments, of items that lie alone, and of objects.
+    pub(super) fn numbers(&self) -> usize {
+        self.segments.len().max(self.alone.capacity()).max(self.objects.capacity())
+    }
+
+    /// [Relocates](relocate) a part of the object with this number. The segment and the item of the same number move with
+    /// part 0. Returns the next part.
+    pub(super) fn relocate(&mut self, number: usize, part: u128) -> Option<u128> {
+        if part == 0 {
+            if let Some(segment) = self.segments.get_mut(number) {
+                relocate::vec(&mut segment.bytes);
+            }
+            if let Some(item) = self.alone.get_mut(number) {
+                relocate::bytes(item);
+            }
+        }
+        relocate::object(self.objects.get_mut(number)?, part)
     }
 
     /// The memory from a position on: to the end of the item if it lies alone, else to the end of the segment.

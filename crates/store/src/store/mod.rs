@@ -19,6 +19,7 @@ pub mod eviction;
 mod expiry;
 pub mod feed;
 mod freshness;
+pub mod frozen;
 mod heap;
 pub mod in_sync;
 mod item;
@@ -36,6 +37,7 @@ mod prefetch;
 pub mod quota;
 pub mod read_leases;
 mod readers;
+pub mod relocate;
 pub mod s3fifo;
 mod sample;
 pub mod shadow;
@@ -467,6 +469,7 @@ impl Store {
 
     /// Drops all that this node has of a shard. Its log begins anew.
     pub fn drop_copy(&self, shard: &mut Shard) {
+        shard.thaw();
         self.drop_later(shard.clear(None));
         shard.core.transactions = None;
         shard.core.slot_rules = None;

@@ -10,7 +10,7 @@
 
 use smallvec::{SmallVec, smallvec};
 
-use super::{allocated, prefetch::Regions};
+use super::{allocated, prefetch::Regions, relocate};
 
 /// Items in a page before it is split.
 pub const PAGE: usize = 128;
@@ -261,6 +261,30 @@ impl<T: Item> Ordered<T> {
         let first = self.page(number);
         let rest = self.pages_after(number, from);
         first.items[first.lower_bound(from)..].iter().chain(rest.flat_map(|page| &page.items))
+    }
+
+    /// The items whose hash is at least `from` and below `until`, in order.
+    pub(super) fn between(&self, from: u32, until: Option<u32>) -> impl Iterator<Item = &T> {
+        self.iter_from(from).take_while(move |item| until.is_none_or(|until| item.hash() < until))
+    }
+
+    /// [Relocates](relocate) one page, and what its items own by `owned`. Returns whether more pages follow.
+    pub(super) fn relocate(&mut self, number: usize, owned: impl FnMut(&mut T)) -> bool {
+        let pages = match &mut self.shape {
+            Shape::One(one) => std::slice::from_mut(one),
+            Shape::Many(many) => {
+                if number == 0 {
+                    relocate::boxed(many, Directory { depth: 0, places: SmallVec::new(), pages: Vec::new() });
+                    relocate::vec(&mut many.pages);
+                }
+                &mut many.pages[..]
+            }
+        };
+        if let Some(page) = pages.get_mut(number) {
+            relocate::vec(&mut page.items);
+            page.items.iter_mut().for_each(owned);
+        }
+        number + 1 < pages.len()
     }
 
     /// A random item. All have the same chance. `random` returns 64 random bits at each call.

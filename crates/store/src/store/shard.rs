@@ -23,6 +23,7 @@ use super::{
     expiry::Rounds,
     feed::{Feed, Touched},
     freshness::Freshness,
+    frozen::{Frozen, Overlay},
     heap::{Content, Heap, Replaced},
     key::Key,
     log::Log,
@@ -152,6 +153,8 @@ pub struct Core {
     pub(super) dropped: Vec<Dropped>,
     /// The undo records, while changes are recorded.
     pub(super) undo: Option<Undo>,
+    /// The originals of changed keys, while the shard is saved.
+    pub(super) frozen: Option<Box<Frozen>>,
     /// Whether much of the memory for its entries may be unused.
     pub(super) is_wasteful: bool,
     /// Emptied tables, which another thread is to drop.
@@ -259,6 +262,7 @@ impl Shard {
             expired_fields: 0,
             dropped: Vec::new(),
             undo: None,
+            frozen: None,
             is_wasteful: false,
             cleared: Vec::new(),
             read_leases: None,
@@ -446,14 +450,15 @@ impl Shard {
         &mut self,
         db: u8,
         place: Place,
-        change: impl FnOnce(&mut Object) -> R,
+        change: impl FnOnce(&mut Object, Option<&mut Overlay>) -> R,
     ) -> Option<R> {
-        let database = self.database_mut(db);
+        let database = self.databases[usize::from(db)].as_deref_mut()?;
         let at = database.spot(place).at;
         let object = database.heap.object_mut(at)?;
         let (bytes, soonest) = (object.heap_bytes(), object.soonest());
         let class = Value::of(object).size_class();
-        let result = change(object);
+        let overlay = self.core.frozen.as_mut().and_then(|frozen| frozen.before_change(object));
+        let result = change(object, overlay);
         let (bytes_now, is_sooner) = (object.heap_bytes(), object.soonest() < soonest);
         database.sizes.change(class, Value::of(object).size_class());
         self.account_resize(db, place, bytes, bytes_now);
@@ -533,16 +538,19 @@ impl Shard {
         self.core.recall_all(BootTime::NEVER);
         for db in range {
             let fresh = (db == 0).then(|| Box::new(Database::new(self.slots)));
-            let Some(database) = std::mem::replace(&mut self.databases[usize::from(db)], fresh) else {
-                continue;
-            };
-            self.core.deadlines[usize::from(db)] = 0;
-            self.core.deadline_sums[usize::from(db)] = 0;
-            let keys = database.tables.iter().map(|table| table.len() as u32).sum::<u32>();
-            self.core.keys -= keys;
-            let bytes = self.core.used_by[usize::from(db)];
-            self.core.charge(db, bytes, 0);
-            cleared.push(Cleared { bytes, keys, database });
+            let old = std::mem::replace(&mut self.databases[usize::from(db)], fresh).map(|database| {
+                self.core.deadlines[usize::from(db)] = 0;
+                self.core.deadline_sums[usize::from(db)] = 0;
+                let keys = database.tables.iter().map(|table| table.len() as u32).sum::<u32>();
+                self.core.keys -= keys;
+                let bytes = self.core.used_by[usize::from(db)];
+                self.core.charge(db, bytes, 0);
+                Cleared { bytes, keys, database }
+            });
+            cleared.extend(match &mut self.core.frozen {
+                Some(frozen) => frozen.adopt_database(db, old),
+                None => old,
+            });
         }
         self.restart_census();
         cleared
@@ -593,6 +601,9 @@ impl Shard {
             return false;
         }
         [a, b].into_iter().for_each(|db| self.core.note_change_of_all(db, true));
+        if let Some(frozen) = &mut self.core.frozen {
+            frozen.swap(a, b);
+        }
         let (a, b) = (usize::from(a), usize::from(b));
         self.databases.swap(a, b);
         self.core.used_by.swap(a, b);
@@ -659,6 +670,5 @@ pub struct Cleared {
     pub(super) bytes: usize,
     /// The number of its entries.
     pub(super) keys: u32,
-    #[expect(dead_code, reason = "held to be dropped")]
-    database: Box<Database>,
+    pub(super) database: Box<Database>,
 }

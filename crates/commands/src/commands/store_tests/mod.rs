@@ -3,5 +3,6 @@
 mod classes;
 mod dated;
 mod expiry;
+mod frozen;
 mod sample;
 mod undo;

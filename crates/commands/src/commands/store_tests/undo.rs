@@ -6,12 +6,13 @@ use crate::{
     store::{
         DATABASES, Object, Undo, Value,
         objects::stream::Stream,
+        relocate::Cursor,
         testing::{JOURNAL_LIMIT, audit, counters},
     },
 };
 
 /// Commands that build a value of each type with `len` elements.
-fn fill(bench: &mut Bench, len: u64) {
+pub(super) fn fill(bench: &mut Bench, len: u64) {
     bench.limits.stream_node_max_entries = 7;
     for n in 1..=len {
         let word = word(n);
@@ -37,7 +38,7 @@ fn word(n: u64) -> String {
 }
 
 /// A random write to the values of [`fill`].
-fn command(dice: &mut Dice, len: u64) -> String {
+pub(super) fn command(dice: &mut Dice, len: u64) -> String {
     const KEYS: [&str; 8] = ["set", "hash", "zset", "list", "stream", "text", "hll", "other"];
     let (n, few) = (dice.roll() % (len + len / 2) + 1, dice.roll() % 8);
     let (word, key, other) = (word(n), KEYS[dice.roll() as usize % 8], KEYS[few as usize]);
@@ -146,7 +147,7 @@ fn state(bench: &Bench) -> State {
 }
 
 /// Runs commands while `undo` records.
-fn record(bench: &mut Bench, undo: Undo, commands: &[String]) -> Undo {
+pub(super) fn record(bench: &mut Bench, undo: Undo, commands: &[String]) -> Undo {
     bench.shard().begin_undo(undo);
     commands.iter().for_each(|command| drop(bench.run(command)));
     bench.shard().end_undo()
@@ -183,6 +184,25 @@ fn a_rollback_restores_every_recorded_key() {
             let undo = record(&mut bench, Undo::default(), &kept);
             bench.shard().drop_undo(undo);
         }
+    }
+}
+
+#[test]
+fn relocation_changes_no_reply_and_no_size() {
+    let (mut dice, mut plain, mut moved) = (Dice::new(2), Bench::new(), Bench::new());
+    fill(&mut plain, 5_000);
+    fill(&mut moved, 5_000);
+    for _ in 0..3 {
+        let mut next = Some(Cursor::default());
+        while let Some(at) = next {
+            next = moved.shard().relocate(at);
+            if dice.roll().is_multiple_of(100) {
+                let command = command(&mut dice, 5_000);
+                assert_eq!(moved.run(&command), plain.run(&command), "{command}");
+            }
+        }
+        assert!(state(&moved) == state(&plain));
+        assert_eq!(moved.shard().core.used, plain.shard().core.used);
     }
 }
 

@@ -29,7 +29,7 @@ mod writer;
 pub use self::{
     input::Error,
     reader::{Item, Key, Reader, Value},
-    writer::{Entry, Extent, Mark, Progress, Writer},
+    writer::{Extent, Mark, Writer},
 };
 
 use std::io::{Cursor, Read};

@@ -8,11 +8,11 @@ use super::{DATED_HASH, marks};
 use crate::{
     dump::{
         CHECKSUM, VERSION,
-        encode::{self, Fields, Rest},
+        encode::{self, Fields, Rest, Source},
         stream, types,
         wire::{put_len, put_string},
     },
-    store::{Value, objects::stream::Stream},
+    store::{Value, frozen::Original, objects::stream::Stream},
 };
 
 /// How many bytes are collected before they are written.
@@ -26,36 +26,11 @@ pub struct Writer<W> {
     written: u64,
     db: Option<u8>,
     section: Option<Begun>,
-}
-
-/// A key with its value, which is written in parts.
-#[derive(Clone, Copy)]
-pub struct Entry<'a> {
-    /// The database.
-    pub db: u8,
-    /// The name.
-    pub name: &'a [u8],
-    /// When it expires, in Unix milliseconds.
-    pub deadline: Option<u64>,
-    /// The value.
-    pub value: Value<'a>,
-    /// Fields of a hash that have expired at this time, in Unix milliseconds, are left out.
-    pub now: u64,
-}
-
-/// How much of a key was written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress(Stage);
-
-impl Progress {
-    /// Whether the whole key was written.
-    pub fn is_over(self) -> bool {
-        self.0 == Stage::Over
-    }
+    stage: Stage,
 }
 
 /// What comes next of a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 enum Stage {
     /// All of it.
     #[default]
@@ -66,13 +41,11 @@ enum Stage {
     Dated(Rest),
     /// What is left of the value.
     Value(Rest),
-    /// Nothing.
-    Over,
 }
 
 impl Stage {
     fn value(rest: Rest) -> Self {
-        if rest == Rest::Nothing { Self::Over } else { Self::Value(rest) }
+        if rest == Rest::Nothing { Self::Start } else { Self::Value(rest) }
     }
 }
 
@@ -107,7 +80,15 @@ impl<W: Write> Writer<W> {
     /// Begins a file.
     pub fn new(out: W) -> Self {
         let buffer = header();
-        Self { out, buffer, digest: CHECKSUM.digest(), written: 0, db: None, section: None }
+        Self {
+            out,
+            buffer,
+            digest: CHECKSUM.digest(),
+            written: 0,
+            db: None,
+            section: None,
+            stage: Stage::Start,
+        }
     }
 
     /// Begins a section: keys that [`section`](super::section) reads without the rest of the file.
@@ -157,25 +138,24 @@ impl<W: Write> Writer<W> {
         value: Value<'_>,
         now: u64,
     ) -> io::Result<()> {
-        let (entry, mut progress) = (Entry { db, name, deadline, value, now }, Progress::default());
-        while !progress.is_over() {
-            progress = self.part(&entry, progress);
+        let key = Original { db, name, deadline, value, overlay: None };
+        while !self.part(key, now) {
             self.flush_if_full()?;
         }
-        Ok(())
+        self.flush_if_full()
     }
 
-    /// Adds the next part of a key, and returns how much was written then. The key must stay as it is until all is. Nothing
-    /// is passed on to the output before [`Self::flush`] is called.
-    pub fn part(&mut self, entry: &Entry<'_>, progress: Progress) -> Progress {
-        let Entry { value, now, .. } = *entry;
+    /// Buffers the next part of a key, and returns whether that was the last one. Until then, it must get the same key and
+    /// time. It never writes to the output.
+    pub fn part(&mut self, entry: Original<'_>, now: u64) -> bool {
+        let source = Source { value: entry.value, overlay: entry.overlay, now };
         let dated = Fields::WithDeadlines;
-        Progress(match progress.0 {
-            Stage::Start if encode::has_dated_fields(value, now) => {
+        self.stage = match std::mem::take(&mut self.stage) {
+            Stage::Start if source.has_dated_fields() => {
                 let mut start = Vec::new();
-                match encode::begin(value, now, dated, &mut start) {
+                match encode::begin(source, dated, &mut start) {
                     Some((_, rest)) => Stage::Count(1 + start.len(), rest),
-                    None => Stage::Over,
+                    None => Stage::Start,
                 }
             }
             Stage::Count(len, Rest::Nothing) => {
@@ -184,24 +164,22 @@ impl<W: Write> Writer<W> {
                 put_string(&mut self.buffer, DATED_HASH);
                 put_len(&mut self.buffer, len);
                 self.buffer.push(types::HASH_2);
-                let begun = encode::begin(value, now, dated, &mut self.buffer);
+                let begun = encode::begin(source, dated, &mut self.buffer);
                 Stage::Dated(begun.map_or(Rest::Nothing, |(_, rest)| rest))
             }
             Stage::Count(len, rest) => {
                 let mut part = Vec::new();
-                let rest = encode::go_on(value, now, dated, rest, &mut part);
+                let rest = encode::go_on(source, dated, rest, &mut part);
                 Stage::Count(len + part.len(), rest)
             }
-            Stage::Start | Stage::Dated(Rest::Nothing) => self.begin_value(entry),
-            Stage::Dated(rest) => Stage::Dated(encode::go_on(value, now, dated, rest, &mut self.buffer)),
-            Stage::Value(rest) => {
-                Stage::value(encode::go_on(value, now, Fields::Plain, rest, &mut self.buffer))
-            }
-            Stage::Over => Stage::Over,
-        })
+            Stage::Start | Stage::Dated(Rest::Nothing) => self.begin_value(entry, source),
+            Stage::Dated(rest) => Stage::Dated(encode::go_on(source, dated, rest, &mut self.buffer)),
+            Stage::Value(rest) => Stage::value(encode::go_on(source, Fields::Plain, rest, &mut self.buffer)),
+        };
+        matches!(self.stage, Stage::Start)
     }
 
-    fn begin_value(&mut self, entry: &Entry<'_>) -> Stage {
+    fn begin_value(&mut self, entry: Original<'_>, source: Source<'_>) -> Stage {
         let (start, db) = (self.buffer.len(), self.db);
         self.select(entry.db);
         if let Some(extended) = Stream::of(entry.value).filter(|stream| stream.is_extended()) {
@@ -215,7 +193,7 @@ impl<W: Write> Writer<W> {
         let kind = self.buffer.len();
         self.buffer.push(0);
         put_string(&mut self.buffer, entry.name);
-        match encode::begin(entry.value, entry.now, Fields::Plain, &mut self.buffer) {
+        match encode::begin(source, Fields::Plain, &mut self.buffer) {
             Some((found, rest)) => {
                 self.buffer[kind] = found;
                 Stage::value(rest)
@@ -224,7 +202,7 @@ impl<W: Write> Writer<W> {
             None => {
                 self.buffer.truncate(start);
                 self.db = db;
-                Stage::Over
+                Stage::Start
             }
         }
     }
@@ -244,8 +222,13 @@ impl<W: Write> Writer<W> {
         }
     }
 
+    /// Whether enough is buffered for a write to the output.
+    pub fn is_full(&self) -> bool {
+        self.buffer.len() >= BUFFER
+    }
+
     fn flush_if_full(&mut self) -> io::Result<()> {
-        if self.buffer.len() >= BUFFER { self.flush() } else { Ok(()) }
+        if self.is_full() { self.flush() } else { Ok(()) }
     }
 
     /// Passes all that was written on to the output.
@@ -275,6 +258,7 @@ impl<W: Write + Seek> Writer<W> {
     pub fn go_back(&mut self, mark: &Mark) -> io::Result<()> {
         let Mark { written, db, digest, section } = mark.clone();
         self.buffer.clear();
+        self.stage = Stage::Start;
         self.out.seek(SeekFrom::Start(written))?;
         (self.written, self.db, self.digest, self.section) = (written, db, digest, section);
         Ok(())

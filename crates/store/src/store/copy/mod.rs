@@ -5,10 +5,8 @@
 //! walk has passed goes to the copy, too, after the entries that were walked. An effect on a key not yet visited does
 //! not, since the walk will find its result. This works because **every effect names exactly one key** (or none: a
 //! flush), which is a rule for all commands. When the walk is over, the copy equals the shard at the end of the log,
-//! and the replica follows the log from there. Large values are copied in [parts](part), since a step must be short. A
-//! copy may also do [without](left) them.
+//! and the replica follows the log from there. Large values are copied in [parts](part), since a step must be short.
 
-mod left;
 mod part;
 mod positional;
 
@@ -16,7 +14,6 @@ use ringfort_cluster::Member;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    left::{Id, LeftOut},
     part::{Part, Sent},
     positional::Positional,
 };
@@ -46,8 +43,6 @@ pub struct Copy {
     pub at: Option<Position>,
     /// Large values that were visited, and only partly sent.
     pub parts: Vec<Part>,
-    /// Large values that the copy does without, if it does.
-    pub left_out: Option<LeftOut>,
     /// Records that wait to be sent, in the form of the log.
     pub backlog: Vec<u8>,
     /// Whether the copy must begin anew, because its backlog outgrew its limit or databases were swapped.
@@ -62,45 +57,12 @@ impl Copy {
     /// A copy that begins at the first slot of its shard.
     pub fn new(to: Member, first_slot: u16) -> Self {
         let at = Some(Position { slot: first_slot, db: 0, hash: 0 });
-        Self {
-            to,
-            at,
-            parts: Vec::new(),
-            left_out: None,
-            backlog: Vec::new(),
-            overrun: false,
-            steps: 0,
-            was_full: false,
-        }
+        Self { to, at, parts: Vec::new(), backlog: Vec::new(), overrun: false, steps: 0, was_full: false }
     }
 
-    /// Takes notice of a value that the walk visits. Returns whether it is a large one, which does not go to the copy now.
-    pub fn puts_off(&mut self, db: u8, key: &[u8], value: Value<'_>) -> bool {
-        let is_large = part::is_large(value);
-        match &mut self.left_out {
-            Some(left_out) if is_large => left_out.add(db, key),
-            _ => self.parts.extend(Part::begin(db, key, value)),
-        }
-        is_large
-    }
-
-    /// The large value that is copied next, part by part.
-    pub fn next_part(&mut self) -> Option<&mut Part> {
-        if self.parts.is_empty() {
-            self.parts.extend(self.left_out.as_mut().and_then(LeftOut::refused));
-        }
-        self.parts.last_mut()
-    }
-
-    /// Whether the copy has everything that it is to have, and all that it does without was read.
+    /// Whether all keys were sent.
     pub fn is_complete(&self) -> bool {
-        self.has_the_rest() && self.left_out.as_ref().is_none_or(LeftOut::is_over)
-    }
-
-    /// Whether the copy has everything that it does not do without.
-    pub fn has_the_rest(&self) -> bool {
-        let has_refused = self.left_out.as_ref().is_some_and(LeftOut::has_refused);
-        self.at.is_none() && self.parts.is_empty() && !has_refused
+        self.at.is_none() && self.parts.is_empty()
     }
 
     /// Takes the records that wait to be sent.
@@ -124,12 +86,8 @@ impl Copy {
         let Some(key) = key else {
             let is_on_one_db = effect.next().is_some_and(|name| name.eq_ignore_ascii_case(b"FLUSHDB"));
             self.parts.iter_mut().for_each(|part| part.is_spoiled |= !is_on_one_db || part.db == db);
-            self.left_out.iter_mut().for_each(LeftOut::sees_all);
             return true;
         };
-        if self.left_out.as_mut().is_some_and(|left_out| left_out.sees(db, key.bytes)) {
-            return false;
-        }
         let was_visited = self.at.is_none_or(|at| Position { slot: key.slot, db, hash: key.hash } < at);
         let mut parts = self.parts.iter_mut();
         match parts.find(|part| part.db == db && *part.key == *key.bytes) {
@@ -177,8 +135,7 @@ impl Copies {
             .collect()
     }
 
-    /// Removes the effects that were passed since [`Self::states`]. Two consequences of these effects stay, and only cost
-    /// time: a copy whose backlog was full restarts, and a value that was left out and read is copied after all.
+    /// Removes the effects that were passed since [`Self::states`]. A copy whose backlog was full still restarts.
     pub(super) fn rewind(&mut self, states: Vec<CopyState>) {
         assert_eq!(self.0.len(), states.len(), "commands neither start nor end copies");
         for (copy, state) in self.0.iter_mut().zip(states) {
@@ -201,14 +158,6 @@ impl Copies {
             let mut records = Vec::new();
             part.translate(value, change, &mut |effect| put_record(&mut records, db, effect.iter().copied()));
             copy.add(&records);
-        }
-    }
-
-    /// Notes that a large value has the elements that it had, but perhaps in other nodes of memory. A reader that goes by
-    /// these nodes must not continue.
-    pub(super) fn note_rearranged(&mut self, db: u8, key: &[u8]) {
-        for left_out in self.0.iter_mut().filter_map(|copy| copy.left_out.as_mut()) {
-            left_out.sees(db, key);
         }
     }
 

@@ -121,11 +121,6 @@ impl Part {
         })
     }
 
-    /// A part that is to begin anew, for a value of which the copy has nothing that is right.
-    pub fn spoiled(db: u8, key: Box<[u8]>) -> Self {
-        Self { db, key, sent: Sent::Below(0), is_spoiled: true, spoiled: 0, needs_insert: false }
-    }
-
     /// Begins anew with the value that the key has now. Returns `false` if that is to be sent as a whole.
     pub fn begin_anew(&mut self, value: Value<'_>) -> bool {
         (self.sent, self.is_spoiled) = (Sent::nothing(value), false);
@@ -174,7 +169,7 @@ impl Part {
 }
 
 /// Whether a value is copied in parts.
-pub(super) fn is_large(value: Value<'_>) -> bool {
+fn is_large(value: Value<'_>) -> bool {
     match value {
         Value::Big(object) => object.heap_bytes() >= LARGE,
         Value::Shared(bytes) => bytes.len() >= LONG,

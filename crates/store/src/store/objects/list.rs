@@ -6,8 +6,10 @@
 
 use std::{collections::VecDeque, ops::Range};
 
+use super::chunk::Chunk;
 use crate::store::{
     packed::{self, Encoded, HEAD, Item},
+    relocate,
     value::{Encoding, Object, Value},
 };
 
@@ -65,7 +67,7 @@ impl NodeLimit {
 #[derive(Clone, Debug, Default)]
 pub struct List {
     /// Packed runs, none of them empty.
-    nodes: VecDeque<Vec<u8>>,
+    nodes: VecDeque<Chunk>,
     len: usize,
     /// Capacity of all nodes.
     bytes: usize,
@@ -83,7 +85,7 @@ impl List {
 
     /// Bytes of memory that it owns.
     pub fn heap_bytes(&self) -> usize {
-        self.bytes + self.nodes.capacity() * size_of::<Vec<u8>>()
+        self.bytes + self.nodes.capacity() * size_of::<Chunk>() + self.nodes.len() * Chunk::OVERHEAD
     }
 
     /// Number of elements.
@@ -208,7 +210,7 @@ impl List {
                 break;
             }
             if let Some((run, removed)) = without(&self.nodes[node], text, left, from) {
-                self.nodes[node] = run;
+                self.nodes[node] = run.into();
                 left -= removed;
             }
         }
@@ -219,6 +221,16 @@ impl List {
         most - left
     }
 
+    /// [Relocates](relocate) one node. Returns whether more follow.
+    pub(in crate::store) fn relocate(&mut self, node: usize) -> bool {
+        if node == 0 {
+            let mut nodes = Vec::from(std::mem::take(&mut self.nodes));
+            relocate::vec(&mut nodes);
+            self.nodes = nodes.into();
+        }
+        self.nodes.get_mut(node).map(Chunk::relocate).is_some()
+    }
+
     /// Merges neighbours that fit one node, and drops empty nodes.
     fn merge(&mut self, limit: NodeLimit) {
         for node in std::mem::take(&mut self.nodes) {
@@ -227,13 +239,14 @@ impl List {
                 _ if added == 0 => {}
                 Some(last) if limit.allows(last.len() + node.len() - HEAD, packed::count(last) + added) => {
                     let head = packed::head(packed::count(last) + added);
+                    let last = last.to_mut();
                     last[..HEAD].copy_from_slice(&head);
                     last.extend_from_slice(&node[HEAD..]);
                 }
                 _ => self.nodes.push_back(node),
             }
         }
-        self.bytes = self.nodes.iter().map(Vec::capacity).sum();
+        self.bytes = self.nodes.iter().map(|node| node.capacity()).sum();
     }
 
     /// The node that holds the element at `index`, which exists, and the element's index in it.
@@ -257,7 +270,7 @@ impl List {
     }
 
     fn has_room(&self, node: usize, element: &Encoded<'_>, limit: NodeLimit) -> bool {
-        let room = |run: &Vec<u8>| limit.allows(run.len() + element.len(), packed::count(run) + 1);
+        let room = |run: &Chunk| limit.allows(run.len() + element.len(), packed::count(run) + 1);
         self.nodes.get(node).is_some_and(room)
     }
 
@@ -276,7 +289,7 @@ impl List {
     fn add_node(&mut self, node: usize, run: Vec<u8>) {
         self.len += packed::count(&run);
         self.bytes += run.capacity();
-        self.nodes.insert(node, run);
+        self.nodes.insert(node, run.into());
     }
 
     /// Moves the elements from index `inside` on, which begin at byte `at`, into a node of their own.
@@ -308,7 +321,7 @@ impl List {
     }
 
     fn change(&mut self, node: usize, change: impl FnOnce(&mut Vec<u8>)) {
-        let run = &mut self.nodes[node];
+        let run = self.nodes[node].to_mut();
         self.bytes -= run.capacity();
         change(run);
         self.bytes += run.capacity();
@@ -425,7 +438,7 @@ impl<'a> ListRef<'a> {
             Self::Large(list) => (None, Some(list)),
         };
         let nodes = large.into_iter().flat_map(move |list| list.nodes.range(passed..));
-        small.into_iter().chain(nodes.map(Vec::as_slice))
+        small.into_iter().chain(nodes.map(|node| node.as_slice()))
     }
 
     /// The run that holds the element at `index`, the element's index in it, and, for a large list, the list and the
@@ -525,7 +538,7 @@ mod tests {
             for step in steps {
                 apply(&mut list, &mut model, step, limit);
                 prop_assert_eq!(list.len(), model.len());
-                let bytes: usize = list.nodes.iter().map(Vec::capacity).sum();
+                let bytes: usize = list.nodes.iter().map(|node| node.capacity()).sum();
                 prop_assert_eq!(list.bytes, bytes);
             }
             prop_assert!(list.nodes.iter().all(|node| packed::count(node) > 0));

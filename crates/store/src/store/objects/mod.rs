@@ -1,6 +1,7 @@
 //! The large forms of collections, and views that read either form. Each large value keeps a running count of its
 //! bytes.
 
+mod chunk;
 pub mod hash;
 pub mod intset;
 pub mod list;

@@ -8,6 +8,7 @@ use crate::store::{
     allocated, key,
     ordered::{self, Ordered},
     packed::{self, Item},
+    relocate,
     value::{Encoding, Object, Value},
 };
 
@@ -135,6 +136,25 @@ impl Set {
     /// A member chosen evenly by `random`, which gives 64 bits at each call.
     pub fn sample(&self, random: impl FnMut() -> u64) -> Option<&[u8]> {
         Some(self.members.get(self.members.sample(random)?).text())
+    }
+
+    /// The seed of the hashes by which it is scanned.
+    pub(in crate::store) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// See [`Ordered::between`].
+    pub(in crate::store) fn between(&self, from: u32, until: Option<u32>) -> impl Iterator<Item = &[u8]> {
+        self.members.between(from, until).map(Member::text)
+    }
+
+    /// See [`Ordered::relocate`].
+    pub(in crate::store) fn relocate(&mut self, page: usize) -> bool {
+        self.members.relocate(page, |member| {
+            if let Member::Long { text, .. } = member {
+                relocate::bytes(text);
+            }
+        })
     }
 
     fn find(&self, hash: u32, text: &[u8]) -> Option<ordered::Pos> {

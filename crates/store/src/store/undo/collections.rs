@@ -67,6 +67,10 @@ impl Large for Stream {
 impl Tracked<'_, Bytes> {
     /// Replaces the bytes `cut`.
     pub(in crate::store) fn splice(&mut self, cut: Range<usize>, with: &[&[u8]]) {
+        if let Some(overlay) = &mut self.overlay {
+            let keeps_length = with.iter().map(|part| part.len()).sum::<usize>() == cut.len();
+            overlay.save_bytes(self.value, cut.start..if keeps_length { cut.end } else { usize::MAX });
+        }
         self.record(|bytes| {
             let old = Text::from_slice(&bytes[cut.clone()]);
             let new = cut.start..cut.start + with.iter().map(|part| part.len()).sum::<usize>();
@@ -178,6 +182,9 @@ impl Tracked<'_, Set> {
     pub(in crate::store) fn add(&mut self, member: &[u8]) -> bool {
         let is_new = self.value.add(member);
         if is_new {
+            if let Some(overlay) = &mut self.overlay {
+                overlay.save_member(member, false);
+            }
             self.record(|_| {
                 let member = Text::from_slice(member);
                 (member.len(), move |set: &mut Set| _ = set.remove(&member))
@@ -190,6 +197,9 @@ impl Tracked<'_, Set> {
     pub(in crate::store) fn remove(&mut self, member: &[u8]) -> bool {
         let existed = self.value.remove(member);
         if existed {
+            if let Some(overlay) = &mut self.overlay {
+                overlay.save_member(member, true);
+            }
             self.record(|_| {
                 let member = Text::from_slice(member);
                 (member.len(), move |set: &mut Set| _ = set.add(&member))
@@ -208,6 +218,9 @@ impl Tracked<'_, Hash> {
 
     /// See [`Hash::set_deadline`].
     pub(in crate::store) fn set_deadline(&mut self, field: &[u8], deadline: Option<u64>) -> bool {
+        if let Some(overlay) = &mut self.overlay {
+            overlay.save_field(self.value, field);
+        }
         self.record(|hash| {
             let (old, field) = (hash.get(field).and_then(|parts| parts.deadline), Text::from_slice(field));
             (field.len(), move |hash: &mut Hash| _ = hash.set_deadline(&field, old))
@@ -222,6 +235,9 @@ impl Tracked<'_, Hash> {
     }
 
     fn save_field(&mut self, field: &[u8]) {
+        if let Some(overlay) = &mut self.overlay {
+            overlay.save_field(self.value, field);
+        }
         self.record(|hash| {
             let old = hash.get(field).map(|parts| {
                 let deadline = parts
@@ -254,6 +270,11 @@ impl Tracked<'_, ZSet> {
 
     /// See [`ZSet::remove_range`].
     pub(in crate::store) fn remove_range(&mut self, ranks: Range<usize>) {
+        if let Some(overlay) = &mut self.overlay {
+            self.value
+                .range(ranks.clone())
+                .for_each(|(member, score)| overlay.save_score(member, Some(score)));
+        }
         self.record(|zset| {
             let (mut names, mut members) = (Text::new(), SmallVec::<[(usize, f64); 1]>::new());
             for (name, score) in zset.range(ranks.clone()) {
@@ -272,6 +293,9 @@ impl Tracked<'_, ZSet> {
     }
 
     fn save_score(&mut self, member: &[u8], old: Option<f64>) {
+        if let Some(overlay) = &mut self.overlay {
+            overlay.save_score(member, old);
+        }
         self.record(|_| {
             let member = Text::from_slice(member);
             (member.len(), move |zset: &mut ZSet| match old {

@@ -4,6 +4,8 @@ use std::{fmt, ops::Deref};
 
 use smallvec::SmallVec;
 
+use crate::store::frozen::Overlay;
+
 type Inverse<T> = Box<dyn FnOnce(&mut T) + Send>;
 
 /// The inverses of changes to a `T`, oldest first. Each one expects the state that its change has left.
@@ -48,6 +50,8 @@ pub struct Tracked<'a, T> {
     /// Every change through this field needs a call of [`Self::record`].
     pub(in crate::store) value: &'a mut T,
     journal: Option<Journal<T>>,
+    /// Takes what a change replaces, while the shard is frozen.
+    pub(super) overlay: Option<&'a mut Overlay>,
 }
 
 impl<T> Tracked<'_, T> {
@@ -82,9 +86,10 @@ impl<T> Deref for Tracked<'_, T> {
 pub(in crate::store) fn track<T, R>(
     value: &mut T,
     is_recording: bool,
+    overlay: Option<&mut Overlay>,
     change: impl FnOnce(&mut Tracked<'_, T>) -> R,
 ) -> (R, Option<Journal<T>>) {
-    let mut tracked = Tracked { value, journal: is_recording.then(Journal::default) };
+    let mut tracked = Tracked { value, journal: is_recording.then(Journal::default), overlay };
     let result = change(&mut tracked);
     (result, tracked.journal.filter(|journal| !journal.inverses.is_empty()))
 }

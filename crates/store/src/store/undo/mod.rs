@@ -152,9 +152,6 @@ impl Shard {
     fn restore(&mut self, db: u8, hash: u32, record: Record) {
         let Record { name, slot, clock, deadline, original, journal, .. } = record;
         let key = Key { bytes: &name, hash, slot };
-        if matches!(original, Original::InPlace(_) | Original::Saved(Owned::Object(_))) {
-            self.core.copies.note_rearranged(db, &name);
-        }
         let place = self.lookup(db, key);
         let put = |shard: &mut Self, content: Content<'_>| match place {
             Some(place) => shard.replace(db, place, key, clock, deadline, content),
@@ -172,7 +169,8 @@ impl Shard {
             }
             Original::InPlace(_) => {
                 let place = place.expect("a recorded key is changed only while it is recorded");
-                self.object(db, place, |object| journal.revert(object));
+                // An overlay already has the elements that the inverses touch.
+                self.object(db, place, |object, _| journal.revert(object));
                 self.spot(db, place).clock.set(clock);
                 self.set_deadline(db, place, deadline);
                 None

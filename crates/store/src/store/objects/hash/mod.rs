@@ -15,9 +15,12 @@ mod deadlines;
 use self::deadlines::Deadlines;
 use super::place;
 use crate::store::{
-    allocated, key,
+    allocated,
+    frozen::Overlay,
+    key,
     ordered::{self, Ordered},
     packed::{self, Item},
+    relocate,
     value::{Encoding, Object, Value},
 };
 
@@ -246,7 +249,7 @@ impl Hash {
     }
 
     /// How many fields have a deadline.
-    fn dated_len(&self) -> usize {
+    pub(in crate::store) fn dated_len(&self) -> usize {
         self.deadlines.as_ref().map_or(0, |deadlines| deadlines.len())
     }
 
@@ -266,7 +269,7 @@ impl Hash {
 
     /// Removes up to `most` of the fields that have expired at `now`, but no more than one effect may name. Returns
     /// their names. If `most` is not 0, there are none only if no field has expired.
-    pub fn take_due(&mut self, now: u64, most: usize) -> Vec<Vec<u8>> {
+    pub fn take_due(&mut self, now: u64, most: usize, overlay: Option<&mut Overlay>) -> Vec<Vec<u8>> {
         let due = self.dated().take_while(|parts| parts.is_over(now)).take(most);
         let mut bytes = 0;
         let named = due.take_while(|parts| {
@@ -275,6 +278,9 @@ impl Hash {
             has_room
         });
         let names: Vec<Vec<u8>> = named.map(|parts| parts.field.to_vec()).collect();
+        if let Some(overlay) = overlay {
+            names.iter().for_each(|name| overlay.save_field(self, name));
+        }
         names.iter().for_each(|name| _ = self.remove(name));
         names
     }
@@ -302,6 +308,25 @@ impl Hash {
     /// A field chosen evenly by `random`, which gives 64 bits at each call.
     fn sample(&self, random: impl FnMut() -> u64) -> Option<Parts<'_>> {
         Some(self.fields.get(self.fields.sample(random)?).parts())
+    }
+
+    /// The seed of the hashes by which it is scanned.
+    pub(in crate::store) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// See [`Ordered::between`].
+    pub(in crate::store) fn between(&self, from: u32, until: Option<u32>) -> impl Iterator<Item = Parts<'_>> {
+        self.fields.between(from, until).map(Field::parts)
+    }
+
+    /// See [`Ordered::relocate`]. The deadlines move with the first page.
+    pub(in crate::store) fn relocate(&mut self, page: usize) -> bool {
+        if page == 0 {
+            let bytes = self.dated_len() * Deadlines::COST;
+            relocate::by_cloning(&mut self.deadlines, bytes);
+        }
+        self.fields.relocate(page, |field| relocate::bytes(&mut field.body))
     }
 
     fn find(&self, hash: u32, field: &[u8]) -> Option<ordered::Pos> {
@@ -507,7 +532,7 @@ mod tests {
                 }
                 3 if deadline == 0 => {
                     let most = (state >> 30 & 31) as usize;
-                    let gone = hash.take_due(5, most);
+                    let gone = hash.take_due(5, most, None);
                     let due = model.values().filter(|entry| entry.1.is_some_and(|at| at <= 5)).count();
                     assert_eq!(gone.len(), due.min(most));
                     assert!(gone.iter().all(|name| model.remove(name).unwrap().1.unwrap() <= 5));

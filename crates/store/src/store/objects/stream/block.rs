@@ -8,7 +8,10 @@
 //! block keeps these apart, so that deleting moves nothing.
 
 use super::id::StreamId;
-use crate::store::packed::{self, Encoded, Item};
+use crate::store::{
+    objects::chunk::Chunk,
+    packed::{self, Encoded, Item},
+};
 
 /// The entry is deleted.
 const DELETED: i64 = 1;
@@ -34,7 +37,7 @@ pub struct BlockLimit {
 /// A run of entries. Its id is that of its first entry, deleted or not.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Block {
-    bytes: Vec<u8>,
+    bytes: Chunk,
     /// Where the entries begin.
     body: u32,
     /// Number of shared names.
@@ -51,7 +54,7 @@ impl Block {
         put_int(&mut bytes, shared as i64);
         fields.step_by(2).for_each(|name| packed::encode(&mut bytes, name));
         put_int(&mut bytes, 0);
-        Self { body: bytes.len() as u32, bytes, shared: shared as u32, live: 0, deleted: 0 }
+        Self { body: bytes.len() as u32, bytes: bytes.into(), shared: shared as u32, live: 0, deleted: 0 }
     }
 
     /// Makes a block of bytes from elsewhere: the elements of a listpack without its two counts. Returns `None` if they
@@ -69,7 +72,7 @@ impl Block {
             return None;
         }
         let mut block = Self {
-            bytes: bytes.to_vec(),
+            bytes: bytes.to_vec().into(),
             body: u32::try_from(end.range.end).ok()?,
             shared,
             live: 0,
@@ -127,7 +130,7 @@ impl Block {
 
     /// Bytes of memory that it owns.
     pub fn heap_bytes(&self) -> usize {
-        self.bytes.capacity()
+        self.bytes.capacity() + Chunk::OVERHEAD
     }
 
     /// Whether there is room for an entry whose texts have this many bytes.
@@ -150,7 +153,7 @@ impl Block {
         let mut names = fields.clone().step_by(2);
         let same = count == self.shared as usize
             && self.names().all(|name| names.next().is_some_and(|own| name == *own));
-        let bytes = &mut self.bytes;
+        let bytes = self.bytes.to_mut();
         put_int(bytes, if same { SAME_NAMES } else { 0 });
         put_int(bytes, id.ms.wrapping_sub(first.ms).cast_signed());
         put_int(bytes, id.seq.wrapping_sub(first.seq).cast_signed());
@@ -168,7 +171,12 @@ impl Block {
 
     /// Frees the memory that was reserved for further entries.
     pub fn close(&mut self) {
-        self.bytes.shrink_to_fit();
+        self.bytes.to_mut().shrink_to_fit();
+    }
+
+    /// See [`crate::store::relocate`].
+    pub(super) fn relocate(&mut self) {
+        self.bytes.relocate();
     }
 
     /// The id of its first entry that is not deleted.
@@ -184,14 +192,14 @@ impl Block {
     /// Marks an entry, which is not deleted, as deleted.
     pub fn delete(&mut self, at: Place) {
         // Flags are small numbers: one byte, which is the number.
-        self.bytes[at.0] |= DELETED as u8;
+        self.bytes.to_mut()[at.0] |= DELETED as u8;
         self.live -= 1;
         self.deleted += 1;
     }
 
     /// Reverses [`Self::delete`].
     pub(super) fn undelete(&mut self, at: Place) {
-        self.bytes[at.0] &= !(DELETED as u8);
+        self.bytes.to_mut()[at.0] &= !(DELETED as u8);
         self.live += 1;
         self.deleted -= 1;
     }
@@ -199,7 +207,7 @@ impl Block {
     /// Reverses [`Self::push`]. The capacity stays.
     pub(super) fn pop(&mut self) {
         let last = self.entries(StreamId::MIN).next_back().expect("an entry was pushed").place;
-        self.bytes.truncate(last.0);
+        self.bytes.to_mut().truncate(last.0);
         self.live -= 1;
     }
 

@@ -23,10 +23,13 @@ pub use self::{
     idempotence::{Idempotence, Producer, Retention, content_id},
     references::TrimPlan,
 };
-use crate::store::value::{Object, Value};
+use crate::store::{
+    relocate,
+    value::{Object, Value},
+};
 
 /// A stream.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Stream {
     /// The blocks by their first ids. Each has a live entry, so a new entry always has a higher id than any block.
     blocks: BTreeMap<StreamId, Block>,
@@ -107,6 +110,20 @@ impl Stream {
     /// The blocks whose first ids are at least `from`, in order.
     pub fn blocks_from(&self, from: StreamId) -> impl Iterator<Item = (StreamId, &Block)> {
         self.blocks.range(from..).map(|(first, block)| (*first, block))
+    }
+
+    /// [Relocates](relocate) the first block from an id on, and the indexes with the first of all. Returns where to
+    /// continue.
+    pub(in crate::store) fn relocate(self: &mut Box<Self>, from: StreamId) -> Option<StreamId> {
+        if from == StreamId::MIN {
+            let records = self.idempotence().map_or(0, Idempotence::heap_bytes);
+            let groups: usize = self.groups.values().map(Group::heap_bytes).sum();
+            let bytes = self.blocks.len() * BLOCK_PLACE + groups + records;
+            relocate::by_cloning(self, bytes);
+        }
+        let (first, block) = self.blocks.range_mut(from..).next()?;
+        block.relocate();
+        first.next()
     }
 
     /// The id of the last entry that is not deleted.
@@ -337,16 +354,6 @@ impl Stream {
         let read = group.read.filter(|_| !self.has_gaps_from(group.last));
         let read = read.or_else(|| self.distance(group.last))?;
         Some(self.added.wrapping_sub(read))
-    }
-}
-
-/// The blocks of a clone have no memory reserved for more entries, so its bytes are counted anew.
-impl Clone for Stream {
-    fn clone(&self) -> Self {
-        let (blocks, groups) = (self.blocks.clone(), self.groups.clone());
-        let own = |blocks: &BTreeMap<_, Block>| blocks.values().map(Block::heap_bytes).sum::<usize>();
-        let bytes = self.bytes - own(&self.blocks) + own(&blocks);
-        Self { blocks, groups, bytes, idempotence: self.idempotence.clone(), ..*self }
     }
 }
 

@@ -156,14 +156,14 @@ fn an_exact_trim_goes_on_behind_a_block_of_which_it_leaves_nothing() {
 fn a_clone_has_the_account_of_its_own_memory() {
     let mut stream = Stream::default();
     (1..=13).for_each(|ms| add(&mut stream, id(ms, 0), "name value"));
-    let spare = |stream: &Stream| stream.blocks().map(|(_, block)| block.heap_bytes()).sum::<usize>();
     let mut copy = stream.clone();
-    assert!(spare(&copy) < spare(&stream), "else nothing is shown");
+    assert!(copy.delete(id(13, 0)));
     assert_eq!(copy.heap_bytes(), counted(&copy));
     add(&mut copy, id(14, 0), "name value");
-    assert_eq!(copy.trim(Trim::Length(0), false, u64::MAX), 14);
+    assert_eq!(copy.trim(Trim::Length(0), false, u64::MAX), 13);
     assert_eq!(copy.heap_bytes(), counted(&copy));
     assert_eq!(copy.heap_bytes(), Stream::default().heap_bytes());
+    assert_eq!(stream.range(StreamId::MIN, StreamId::MAX).count(), 13);
 }
 
 #[test]

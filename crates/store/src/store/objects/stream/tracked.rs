@@ -169,7 +169,8 @@ impl Tracked<'_, Stream> {
         change: impl FnOnce(&mut Tracked<'_, Group>) -> R,
     ) -> Option<R> {
         let is_recording = self.is_recording();
-        let (result, inverses) = self.value.change_group(name, |group| track(group, is_recording, change))?;
+        let (result, inverses) =
+            self.value.change_group(name, |group| track(group, is_recording, None, change))?;
         if let Some(inverses) = inverses {
             let name = name.to_vec();
             self.record(|_| {
@@ -191,7 +192,8 @@ impl Tracked<'_, Stream> {
             self.record(|_| (0, |stream: &mut Stream| stream.idempotence = None));
         }
         let is_recording = self.is_recording();
-        if let ((), Some(inverses)) = track(self.value.idempotence_or(retention), is_recording, change) {
+        if let ((), Some(inverses)) = track(self.value.idempotence_or(retention), is_recording, None, change)
+        {
             self.record(|_| {
                 (inverses.bytes(), move |stream: &mut Stream| {
                     inverses.revert(stream.idempotence_or(retention))
@@ -369,14 +371,14 @@ impl Tracked<'_, Idempotence> {
 #[cfg(test)]
 impl Stream {
     pub(crate) fn delete(&mut self, id: StreamId) -> bool {
-        track(self, false, |stream| stream.delete(id)).0
+        track(self, false, None, |stream| stream.delete(id)).0
     }
 
     pub(super) fn trim(&mut self, to: Trim, whole_blocks: bool, most: u64) -> u64 {
-        track(self, false, |stream| stream.trim(to, whole_blocks, most)).0
+        track(self, false, None, |stream| stream.trim(to, whole_blocks, most)).0
     }
 
     pub(super) fn remove_group(&mut self, name: &[u8]) -> bool {
-        track(self, false, |stream| stream.remove_group(name)).0
+        track(self, false, None, |stream| stream.remove_group(name)).0
     }
 }

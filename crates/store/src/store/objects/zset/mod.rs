@@ -149,6 +149,22 @@ impl ZSet {
         count
     }
 
+    /// The seed of the hashes by which it is scanned.
+    pub(in crate::store) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// The scores and members below a bound, in descending order.
+    pub(crate) fn below(&self, bound: Option<(f64, &[u8])>) -> impl Iterator<Item = (f64, &[u8])> {
+        let end = bound.map_or(self.len(), |(score, member)| self.place(score, member));
+        self.range(0..end).rev().map(|(member, score)| (score, member))
+    }
+
+    /// [Relocates](crate::store::relocate) one part of each index. Returns whether more follow.
+    pub(in crate::store) fn relocate(&mut self, part: usize) -> bool {
+        self.slots.relocate(part) | self.names.relocate(part, |_| {}) | self.tree.relocate(part)
+    }
+
     fn remove_at(&mut self, rank: usize) {
         let (_, id) = self.tree.remove(rank);
         let gone = self.slots.get(id).member.bytes();

@@ -4,7 +4,7 @@
 //! is a random member. Members lie in chunks, so that growth never moves them all; one of up to [`INLINE`] bytes needs
 //! no memory of its own.
 
-use crate::store::allocated;
+use crate::store::{allocated, relocate};
 
 /// The longest member that is stored in its slot, in bytes: a slot has room for so many, since it can hold the box of a
 /// longer one.
@@ -84,6 +84,21 @@ impl Slots {
 
     pub(super) fn set_score(&mut self, id: u32, score: f64) {
         self.chunks[id as usize / CHUNK][id as usize % CHUNK].score = score;
+    }
+
+    /// [Relocates](relocate) one chunk with its members. Returns whether more follow.
+    pub(super) fn relocate(&mut self, chunk: usize) -> bool {
+        if chunk == 0 {
+            relocate::vec(&mut self.chunks);
+        }
+        let Some(slots) = self.chunks.get_mut(chunk) else { return false };
+        relocate::vec(slots);
+        for slot in slots {
+            if let Member::Boxed(bytes) = &mut slot.member {
+                relocate::bytes(bytes);
+            }
+        }
+        chunk + 1 < self.chunks.len()
     }
 
     /// Adds a member and returns its number.

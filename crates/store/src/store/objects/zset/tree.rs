@@ -11,6 +11,8 @@
 
 use std::ops::Range;
 
+use crate::store::relocate;
+
 /// Slots of a node.
 const SLOTS: usize = 64;
 
@@ -142,6 +144,13 @@ impl Tree {
         entry
     }
 
+    /// [Relocates](relocate) the nodes that begin in one part of the list. Returns whether more parts follow.
+    pub(super) fn relocate(&mut self, part: usize) -> bool {
+        let ranks = part * SLOTS * SLOTS..(part + 1) * SLOTS * SLOTS;
+        self.root.relocate(0, &ranks);
+        ranks.end < self.len
+    }
+
     /// Gives the entry at `rank` another id.
     ///
     /// # Panics
@@ -172,6 +181,25 @@ impl Node {
     fn bytes(&self) -> usize {
         let below = size_of::<Below>() + SLOTS * size_of::<Box<Self>>();
         size_of::<Self>() + if self.below.is_some() { below } else { 0 }
+    }
+
+    /// Relocates the nodes at and below this one that begin within `ranks`. This one begins at `first`.
+    fn relocate(self: &mut Box<Self>, mut first: usize, ranks: &Range<usize>) {
+        if ranks.contains(&first) {
+            relocate::boxed(self, Self::leaf());
+            if let Some(below) = &mut self.below {
+                relocate::boxed(below, Below { counts: [0; SLOTS], nodes: Vec::new() });
+                relocate::vec(&mut below.nodes);
+            }
+        }
+        let Some(below) = &mut self.below else { return };
+        for (node, count) in below.nodes.iter_mut().zip(below.counts) {
+            let end = first + count as usize;
+            if first < ranks.end && ranks.start < end {
+                node.relocate(first, ranks);
+            }
+            first = end;
+        }
     }
 
     /// Number of entries at and below the node.

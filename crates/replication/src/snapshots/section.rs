@@ -1,0 +1,166 @@
+//! Writes one shard into a snapshot, as it was at one instant, while commands continue.
+//!
+//! The shard is [frozen](crate::store::frozen). Each step encodes some keys under the shard's lock, and writes them to the
+//! file without it. The thread has normal priority, because it could otherwise be descheduled while it holds the lock.
+
+use std::{
+    io::{self, Seek, Write},
+    sync::MutexGuard,
+    time::Duration,
+};
+
+use ringfort_cluster::{Epoch, Offset, ShardId};
+
+use super::{TRANSACTIONS, is_reserved};
+use crate::{
+    commands::transactions::shard as transactions,
+    dump::{
+        manifest::{Position, Section},
+        rdb::Writer,
+    },
+    env::blocking,
+    node::{
+        Node,
+        snapshots::{Part, Then},
+    },
+    runtime::{lock::lock, rest::rest_if_due},
+    store::{
+        Role, Shard,
+        frozen::{Freeze, Step},
+    },
+};
+
+/// The pause before another attempt to lock a shard.
+const BUSY_PAUSE: Duration = Duration::from_micros(500);
+
+/// Reads of the frozen shard in one step, unless the writer's buffer fills first.
+const READS_PER_STEP: usize = 32;
+
+/// How often a last save restarts a replica that has changed meanwhile. One that changes more often has a running primary.
+const RESTARTS: u32 = 3;
+
+/// Writes a shard. Returns `None`, and leaves the file as it was, if the node has no copy that it may save.
+pub(super) fn write(
+    node: &Node,
+    part: &Part,
+    id: ShardId,
+    file: &mut Writer<impl Write + Seek>,
+) -> io::Result<Option<Section>> {
+    let (task, start) = (Task { node, part, id }, file.mark()?);
+    for _ in 0..=RESTARTS {
+        if let Some(section) = task.attempt(file)? {
+            return Ok(Some(section));
+        }
+        file.go_back(&start)?;
+    }
+    Ok(None)
+}
+
+/// The error of a save that nobody needs any more.
+pub(super) fn aborted() -> io::Error {
+    io::Error::other("the save was aborted")
+}
+
+struct Task<'a> {
+    node: &'a Node,
+    part: &'a Part,
+    id: ShardId,
+}
+
+impl Task<'_> {
+    fn attempt(&self, file: &mut Writer<impl Write>) -> io::Result<Option<Section>> {
+        let is_last = self.part.is_last;
+        let mut shard = self.lock()?;
+        if !self.may_save(&shard) {
+            return Ok(None);
+        }
+        let (freeze, (epoch, offset), now) = (shard.freeze(), log_end(&shard), self.node.clock.wall_ms());
+        // The last saves of all nodes have the final state of each shard, so open transactions can be decided after a
+        // restart. Other saves take each shard at a different time.
+        let table = shard.core.transactions.as_deref_mut().filter(|_| is_last).map(transactions::records);
+        drop(shard);
+
+        file.begin_section()?;
+        let Some(keys) = self.write_keys(&freeze, now, file)? else { return Ok(None) };
+        if let Some(records) = table.filter(|records| !records.is_empty()) {
+            file.fact(TRANSACTIONS, &records)?;
+        }
+        let extent = file.end_section()?;
+
+        let shard = self.lock()?;
+        let is_current = log_end(&shard) == (epoch, offset);
+        let position = Position::of_copy(self.node.topology.load().shard(self.id), epoch, offset);
+        Ok((is_current || !is_last || is_primary(&shard)).then(|| Section {
+            shard: self.id.0,
+            keys,
+            offset: extent.offset,
+            length: extent.length,
+            checksum: format!("{:016x}", extent.checksum),
+            position: Some(position),
+            is_final: is_last && is_primary(&shard) && position.epoch == epoch,
+        }))
+    }
+
+    /// Writes the keys that have not expired at `now`, and thaws the shard. Returns their number, or `None` if the node has
+    /// lost the shard.
+    fn write_keys(
+        &self,
+        freeze: &Freeze,
+        now: u64,
+        file: &mut Writer<impl Write>,
+    ) -> io::Result<Option<u64>> {
+        let (mut keys, mut is_inside_key, mut step) = (0, false, Step::More);
+        while step == Step::More {
+            let mut shard = self.lock()?;
+            for _ in 0..READS_PER_STEP {
+                step = shard.read_frozen(freeze, |shard, key| {
+                    let is_live = key.deadline.is_none_or(|deadline| deadline > now);
+                    if is_inside_key || is_live || (self.part.is_last && is_reserved(shard, key.name)) {
+                        keys += u64::from(!is_inside_key);
+                        is_inside_key = !file.part(key, now);
+                    }
+                    !is_inside_key
+                });
+                if step != Step::More || file.is_full() {
+                    break;
+                }
+            }
+            if !self.may_save(&shard) {
+                step = Step::Lost;
+            }
+            if step != Step::More {
+                shard.thaw();
+            }
+            self.node.store.drop_removed(&mut shard.core);
+            drop(shard);
+            if file.is_full() {
+                file.flush()?;
+            }
+            rest_if_due();
+        }
+        Ok((step == Step::Done).then_some(keys))
+    }
+
+    fn may_save(&self, shard: &Shard) -> bool {
+        is_primary(shard) || (self.part.is_last && shard.core.role == Role::Replica)
+    }
+
+    /// Waits for the shard, which a long command may hold, unless the save is aborted.
+    fn lock(&self) -> io::Result<MutexGuard<'_, Shard>> {
+        while lock(&self.part.work).then != Then::GiveUp {
+            match self.node.store.try_lock(self.id) {
+                Some(shard) => return Ok(shard),
+                None => blocking::sleep(BUSY_PAUSE),
+            }
+        }
+        Err(aborted())
+    }
+}
+
+fn is_primary(shard: &Shard) -> bool {
+    matches!(shard.core.role, Role::Primary | Role::Sealed)
+}
+
+fn log_end(shard: &Shard) -> (Epoch, Offset) {
+    (shard.core.epoch, shard.core.log.end())
+}
