@@ -177,7 +177,9 @@ mod tests {
 
     #[test]
     fn other_formats_are_refused_by_number() {
-        assert!(matches!(decode::<u8>(&[FORMAT + 1, 1]), Err(BadRecord::Format(found)) if found == FORMAT + 1));
+        assert!(
+            matches!(decode::<u8>(&[FORMAT + 1, 1]), Err(BadRecord::Format(found)) if found == FORMAT + 1)
+        );
         assert!(matches!(decode::<u8>(&[]), Err(BadRecord::Empty)));
         assert_eq!(decode::<u8>(&encode(&7u8)).unwrap(), 7);
     }

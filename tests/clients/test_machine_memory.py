@@ -171,6 +171,64 @@ def test_resident_memory_follows_the_limit_through_a_join_a_drain_and_a_failure(
         assert 90 * MIB < max(peaks) <= 115 * MIB, [f"{peak / MIB:.1f}" for peak in peaks]
 
 
+@pytest.mark.parametrize(("megabytes", "fits"), [(50, True), (150, False)])
+def test_a_backup_neither_evicts_nor_exhausts_the_group(group, megabytes, fits):
+    arguments = ["--maxmemory", f"{megabytes + 15}mb", "--maxmemory-policy", "allkeys-lru"]
+    with started(1, group.prefix, arguments) as cluster, cluster.nodes[0].connect() as client:
+        (node,) = cluster.nodes
+        for field in range(megabytes * 16):
+            assert client("HSET", "big", field, "v" * 65_000) == 1
+        client.send(("REPLCONF", "capa", "eof"), ("SYNC",))
+        if fits:
+            cluster.until("the shard is copied", lambda: info(node, "memory")["allocator_allocated"] > 95 * MIB)
+            # Other allocations cause evictions once they have lasted for a second.
+            later = info(node, "server")["uptime_in_seconds"] + 3
+            cluster.until("the copy has lasted", lambda: info(node, "server")["uptime_in_seconds"] >= later)
+        else:
+            cluster.until("the backup is refused", lambda: "no memory for the copy" in node.logged())
+        assert info(node, "stats")["evicted_keys"] == 0 and not group.was_exceeded()
+
+
+# Each would hold 400 MB or more, with a value of 100 KB in ARGV[1].
+GREEDY_SCRIPTS = [
+    "for i = 1, 4000 do redis.call('publish', 'room', ARGV[1]) end",
+    "for i = 1, 4000 do redis.call('rpush', KEYS[1], ARGV[1]) end",
+    "for i = 1, 4000 do redis.call('set', KEYS[1] .. i, ARGV[1]) end",
+    "local t = {} for i = 1, 4000 do t[i] = i .. ARGV[1] end",
+    "local t = {} for i = 1, 4000 do t[i] = ARGV[1] end return t",
+]
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_greedy_scripts_fail_before_the_group_is_full(group, count):
+    with started(count, group.prefix, ["--shards", "32"]) as cluster, cluster.nodes[0].connect() as subscriber:
+        subscriber("SUBSCRIBE", "room")
+
+        def run(script, key):
+            with cluster.nodes[0].connect(timeout=60) as client:
+                return str(client("EVAL", script, 1, key, "x" * 100_000))[:200]
+
+        with concurrent.futures.ThreadPoolExecutor(3) as pool:
+            for script in GREEDY_SCRIPTS:
+                replies = list(pool.map(run, [script] * 3, "abc"))
+                assert all(reply.startswith("OOM") for reply in replies), (script, replies)
+        assert sum(node["keys"] for node in figures(cluster)) == 0
+        assert cluster.running() == cluster.nodes and not group.was_exceeded()
+
+
+def test_a_script_may_publish_a_burst_that_fits_and_any_amount_to_nobody(group):
+    script = "for i = 1, ARGV[2] do redis.call('publish', 'room', ARGV[1]) end return 1"
+    unbounded = ["--client-output-buffer-limit", "pubsub 0 0 0", "--maxmemory", "32mb"]
+    with started(1, group.prefix, unbounded) as cluster, cluster.nodes[0].connect(timeout=60) as client:
+        assert client("EVAL", script, 0, "x" * 100_000, 4_000) == 1
+        with cluster.nodes[0].connect(timeout=60) as subscriber:
+            subscriber("SUBSCRIBE", "room")
+            client.send(("EVAL", script, 0, "x" * 100_000, 800))
+            assert all(len(subscriber.read()[2]) == 100_000 for _ in range(800))
+            assert client.read() == 1
+        assert not group.was_exceeded()
+
+
 def test_clients_that_never_read_are_closed_before_the_group_is_full(group):
     def only_write(client):
         with client, pytest.raises(OSError):

@@ -80,6 +80,11 @@ impl Compiled {
         }
     }
 
+    /// Changes the memory limit, from the next new script on.
+    pub(super) fn set_memory_limit(&mut self, bytes: usize) {
+        self.memory_limit = bytes;
+    }
+
     pub(super) fn clear(&mut self) {
         self.scripts.clear();
         self.bytes = 0;

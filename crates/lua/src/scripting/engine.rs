@@ -1,12 +1,12 @@
 //! The engine: a run from its arguments to its reply.
 
-use std::{collections::HashMap, fmt::Display, num::NonZeroUsize};
+use std::{collections::HashMap, fmt::Display, num::NonZeroUsize, rc::Rc};
 
 use mlua::Function;
 use ringfort_protocol::{Args, Resp, reply};
 
 use super::{
-    Flags, Host, Interrupted, Library, Sha,
+    Flags, Host, Interrupted, Library, Sha, Share,
     direct::Input,
     library::{self, Registered},
     running::{self, State},
@@ -78,7 +78,7 @@ impl Engine {
 
     /// Makes an engine without a Lua state.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, lua: None, state: State::new(settings.memory), libraries: HashMap::new() }
+        Self { settings, lua: None, state: State::default(), libraries: HashMap::new() }
     }
 
     /// Compiles a script without running it, and returns its flags: `None` if its first line is not `#!lua`. The error
@@ -105,7 +105,7 @@ impl Engine {
                 return Ok(());
             }
         };
-        self.state.reset(call.seed);
+        self.state.reset(call.seed, lua.restrict(host.spare_memory()));
         let code = (&*script, Input::Globals(call.keys, call.argv));
         run(lua, code, host, &mut self.state, (call.resp, out), call.sha1)
     }
@@ -127,7 +127,7 @@ impl Engine {
             Ok(body) => body,
             Err(problem) => return Ok(Err(format!("ERR Error compiling function: {problem}"))),
         };
-        self.state.reset(0);
+        self.state.reset(0, lua.restrict(host.spare_memory()));
         self.state.registered = Some(Vec::new());
         let result = running::lend(host, &mut self.state, || lua.run(&body, Input::Nothing, |_| Ok(())));
         if self.state.ended {
@@ -151,6 +151,11 @@ impl Engine {
         Library { name, functions }
     }
 
+    /// The size of the Lua state, which can be read while a script is suspended.
+    pub fn share(&self) -> Rc<Share> {
+        self.lua.as_ref().map(LuaState::share).unwrap_or_default()
+    }
+
     /// Forgets all libraries.
     pub fn forget_libraries(&mut self) {
         self.libraries.clear();
@@ -169,7 +174,7 @@ impl Engine {
             return Ok(());
         };
         lua.make_room();
-        self.state.reset(call.seed);
+        self.state.reset(call.seed, lua.restrict(host.spare_memory()));
         let code = (callback, Input::Arguments(call.keys, call.argv));
         run(lua, code, host, &mut self.state, (call.resp, out), &call.function)
     }
@@ -192,6 +197,7 @@ fn run(
     let outcome =
         running::lend(host, state, || lua.run(function, input, |value| to_resp::reply(value, resp, out)));
     lua.tidy();
+    state.free_buffers();
     if state.ended {
         out.truncate(start);
         return Err(Interrupted);
@@ -209,11 +215,20 @@ fn run(
     Ok(())
 }
 
+const OUT_OF_MEMORY: &[u8] = b"OOM the script needs more memory than it may use";
+
+/// Whether an error reply says that a run has exceeded the memory limit of Lua.
+pub fn is_out_of_memory(reply: &[u8]) -> bool {
+    [OUT_OF_MEMORY, b"not enough memory"]
+        .iter()
+        .any(|text| reply.windows(text.len()).any(|part| part == *text))
+}
+
 /// The text of the error reply for a run that has failed.
 fn failure(state: &mut State, error: &mlua::Error) -> Vec<u8> {
     match (state.failure.take(), error) {
         (Some(failure), _) => failure.text,
-        (None, mlua::Error::MemoryError(_)) => b"OOM the script needs more memory than it may use".to_vec(),
+        (None, mlua::Error::MemoryError(_)) => OUT_OF_MEMORY.to_vec(),
         (None, error) => format!("ERR {error}").into_bytes(),
     }
 }

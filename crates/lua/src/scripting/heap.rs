@@ -1,4 +1,5 @@
-//! The memory of all Lua states of the process. As in Redis, it does not count for `maxmemory`.
+//! The memory of all Lua states of the process, and of the messages that scripts hold back. As in Redis, it does not count
+//! for `maxmemory`.
 
 use std::{
     cell::Cell,
@@ -10,18 +11,23 @@ const STEP: usize = 256 << 10;
 
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
 
-/// Bytes that all Lua states take.
+/// Bytes that all scripts take.
 pub fn heap_bytes() -> u64 {
     TOTAL.load(Relaxed) as u64
 }
 
-/// The part of one state in [`heap_bytes`].
+/// The part of one state, or of the messages of one run, in [`heap_bytes`].
 #[derive(Debug, Default)]
-pub(super) struct Share(Cell<usize>);
+pub struct Share(Cell<usize>);
 
 impl Share {
-    /// Notes the present size of the state.
-    pub(super) fn set(&self, bytes: usize) {
+    /// The size that was last published.
+    pub fn get(&self) -> usize {
+        self.0.get()
+    }
+
+    /// Notes the present size.
+    pub fn set(&self, bytes: usize) {
         if bytes.abs_diff(self.0.get()) >= STEP {
             // Wraps around for a state that has shrunk, and so subtracts.
             TOTAL.fetch_add(bytes.wrapping_sub(self.0.replace(bytes)), Relaxed);
@@ -31,6 +37,8 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        TOTAL.fetch_sub(self.0.get(), Relaxed);
+        if self.0.get() > 0 {
+            TOTAL.fetch_sub(self.0.get(), Relaxed);
+        }
     }
 }

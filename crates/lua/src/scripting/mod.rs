@@ -52,9 +52,9 @@ mod to_resp;
 use ringfort_protocol::{Args, Resp};
 
 pub use self::{
-    engine::{Call, Engine, FunctionCall, Settings},
+    engine::{Call, Engine, FunctionCall, Settings, is_out_of_memory},
     flags::{Flags, declares_no_writes},
-    heap::heap_bytes,
+    heap::{Share, heap_bytes},
     libraries::{LIBRARIES_LIMIT, Libraries, Shelf, Stored},
     library::{FunctionInfo, Library, library_name},
     sha::Sha,
@@ -76,6 +76,11 @@ pub trait Host {
     /// Whether the user of the script may run this command, for `redis.acl_check_cmd`. `None` if there is no such
     /// command.
     fn may_run(&mut self, args: Args<'_>) -> Option<bool>;
+
+    /// Bytes by which the Lua state may grow in this run, within [`Settings::memory`].
+    fn spare_memory(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// The host has ended the script, and knows why.

@@ -77,7 +77,7 @@ pub(super) struct State {
     pub(super) failure: Option<Failure>,
     /// The functions of the library that is being loaded; `None` if none is.
     pub(super) registered: Option<Vec<Registered>>,
-    /// Bytes that the Lua state may use, and that one reply may have.
+    /// Bytes that a reply, or another buffer outside the Lua state, may have.
     pub(super) memory_limit: usize,
     /// The last command.
     pub(super) command: Command,
@@ -100,25 +100,25 @@ impl State {
     /// Bytes of buffers that are kept for the next run.
     const KEPT: usize = 64 << 10;
 
-    /// For runs in a Lua state that may use `memory_limit` bytes.
-    pub(super) fn new(memory_limit: usize) -> Self {
-        Self { memory_limit, ..Self::default() }
-    }
-
-    /// Makes it ready for a run.
-    pub(super) fn reset(&mut self, seed: u32) {
+    /// Makes it ready for a run whose buffers may have `memory_limit` bytes each.
+    pub(super) fn reset(&mut self, seed: u32, memory_limit: usize) {
+        self.memory_limit = memory_limit;
         self.ended = false;
         self.resp = Resp::V2;
         self.random = Random::new(seed);
         self.json = JsonOptions::default();
         self.failure = None;
         self.registered = None;
+        self.refused = None;
+    }
+
+    /// Frees what a large command or reply has left.
+    pub(super) fn free_buffers(&mut self) {
         self.command.clear();
         self.command.bytes.shrink_to(Self::KEPT);
         self.command.spans.shrink_to(Self::KEPT / size_of::<Span>());
         self.reply.clear();
         self.reply.shrink_to(Self::KEPT);
-        self.refused = None;
     }
 
     /// Notes an interruption by the host, and makes an error of it that ends the script.

@@ -27,6 +27,8 @@ pub(super) struct LuaState {
     lua: Lua,
     compiled: Compiled,
     memory_limit: usize,
+    /// Whether [`Self::restrict`] has set a lower limit.
+    is_restricted: bool,
     /// Bytes in use above which a run begins with a collection of garbage.
     crowded: usize,
     /// Bytes in use after the last collection at the end of a run.
@@ -72,7 +74,20 @@ impl LuaState {
         let crowded = memory_limit / 2;
         let (shown, live) = (Cell::default(), Cell::new(lua.used_memory()));
         lua.set_memory_limit(memory_limit)?;
-        Ok(Self { lua, compiled, memory_limit, crowded, live, share, runner, show, globals, shown, _ballast })
+        Ok(Self {
+            lua,
+            compiled,
+            memory_limit,
+            is_restricted: false,
+            crowded,
+            live,
+            share,
+            runner,
+            show,
+            globals,
+            shown,
+            _ballast,
+        })
     }
 
     /// A compiled script and its flags. The error is the text of the error reply.
@@ -82,6 +97,10 @@ impl LuaState {
         body: &[u8],
     ) -> Result<(Rc<Function>, Option<Flags>), String> {
         self.compiled.get(&self.lua, sha1, body)
+    }
+
+    pub(super) fn share(&self) -> Rc<Share> {
+        Rc::clone(&self.share)
     }
 
     /// The compiled code of a library. The error is what the compiler says.
@@ -127,9 +146,26 @@ impl LuaState {
         self.share.set(self.lua.used_memory());
     }
 
+    /// Lets the state grow by only `spare` bytes until the next [`Self::make_room`]. Returns the limit for a buffer
+    /// outside the state, such as the reply.
+    pub(super) fn restrict(&mut self, spare: usize) -> usize {
+        self.compiled.set_memory_limit(spare.min(self.memory_limit));
+        if spare >= self.memory_limit {
+            return self.memory_limit;
+        }
+        // Garbage can double the state before Lua collects it.
+        let limit = self.memory_limit.min(2 * self.lua.used_memory() + spare);
+        self.is_restricted = self.lua.set_memory_limit(limit).is_ok();
+        // A buffer is copied when it grows.
+        limit / 2
+    }
+
     /// Collects garbage if the state would begin with more than half of its memory taken. Lua itself does not collect
     /// when it meets the limit.
     pub(super) fn make_room(&mut self) {
+        if self.is_restricted {
+            self.is_restricted = self.lua.set_memory_limit(self.memory_limit).is_err();
+        }
         if self.lua.used_memory() <= self.crowded {
             return;
         }

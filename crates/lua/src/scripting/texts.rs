@@ -19,6 +19,12 @@ const SCRIPTS_BYTES_LIMIT: usize = 64 << 20;
 /// Bytes of the scripts from SCRIPT LOAD. Only another loaded script evicts one of them.
 const LOADED_BYTES_LIMIT: usize = 256 << 20;
 
+/// Each of the two caches takes at most one part in this many of the node's memory limit.
+const MEMORY_SHARE: u64 = 8;
+
+/// However low that limit is, a cache may take this many bytes.
+const LEAST_BYTES: usize = 4 << 20;
+
 /// Approximate bytes that a script takes beside its text.
 const ENTRY_BYTES: usize = 128;
 
@@ -30,6 +36,8 @@ pub struct Texts {
     cleared: AtomicU64,
     /// How many scripts were evicted.
     evicted: AtomicU64,
+    /// The node's memory limit; 0 if it has none.
+    memory_limit: AtomicU64,
 }
 
 /// No script is in both caches.
@@ -73,6 +81,19 @@ impl Cache {
 }
 
 impl Texts {
+    /// Sets the node's memory limit; 0 means none.
+    pub fn set_memory_limit(&self, bytes: u64) {
+        self.memory_limit.store(bytes, Relaxed);
+    }
+
+    /// The size of a cache that may take `most` bytes on a large node.
+    fn fit(&self, most: usize) -> usize {
+        match self.memory_limit.load(Relaxed) {
+            0 => most,
+            limit => usize::try_from(limit / MEMORY_SHARE).unwrap_or(most).clamp(LEAST_BYTES, most),
+        }
+    }
+
     /// The text with this name.
     pub fn get(&self, sha: &Sha) -> Option<Arc<[u8]>> {
         let Known { loaded, evaluated } = &mut *lock(&self.known);
@@ -84,7 +105,7 @@ impl Texts {
         let sha = Sha::of(text);
         let mut known = lock(&self.known);
         if !known.loaded.scripts.contains(&sha) {
-            let is_full = |count, bytes| count > SCRIPTS_LIMIT || bytes > SCRIPTS_BYTES_LIMIT;
+            let is_full = |count, bytes| count > SCRIPTS_LIMIT || bytes > self.fit(SCRIPTS_BYTES_LIMIT);
             self.evicted.fetch_add(known.evaluated.insert(sha, text, is_full), Relaxed);
         }
         sha
@@ -97,7 +118,7 @@ impl Texts {
         if let Some(text) = known.evaluated.scripts.pop(&sha) {
             known.evaluated.bytes -= text.len();
         }
-        let is_full = |count, bytes| count * ENTRY_BYTES + bytes > LOADED_BYTES_LIMIT;
+        let is_full = |count, bytes| count * ENTRY_BYTES + bytes > self.fit(LOADED_BYTES_LIMIT);
         self.evicted.fetch_add(known.loaded.insert(sha, text, is_full), Relaxed);
     }
 

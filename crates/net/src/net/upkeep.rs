@@ -143,6 +143,7 @@ impl EventLoop {
             self.node.store.set_capacity(self.node.memory.capacity(&self.node.store, limit));
             self.node.memory.watch(&self.node.store, &settings, self.node.clock.boot());
             self.node.store.review_classes(limit);
+            self.node.scripts.set_memory_limit(limit);
             self.node.review_memory();
             let is_short = self.node.memory.is_short(&self.node.store, limit);
             self.node.store.set_short(is_short, settings.policy);

@@ -419,7 +419,7 @@ pub static DIRECTIVES: &[Directive] = &[
     fixed!("lazyfree-lazy-server-del", "yes"),
     fixed!("lazyfree-lazy-user-del", "yes"),
     fixed!("lazyfree-lazy-user-flush", "yes"),
-    fixed!("activedefrag", "no"),
+    fixed!("activedefrag", "yes"),
     // Forms of values.
     number!("list-max-listpack-size", integer, limits.list_max_listpack_size, -5..=MOST_IN_NODE)
         .known_as(&["list-max-ziplist-size"]),

@@ -71,7 +71,7 @@ const INERT: &[(&str, Kind)] = &[
     ("active-defrag-threshold-lower", Number("10")),
     ("active-defrag-threshold-upper", Number("100")),
     ("active-expire-effort", Number("1")),
-    ("activedefrag", Flag("no")),
+    ("activedefrag", Flag("yes")),
     ("activerehashing", Flag("yes")),
     ("always-show-logo", AtStart),
     ("aof-disable-auto-gc", Flag("no")),

@@ -104,9 +104,22 @@ pub(super) fn is_jemalloc() -> bool {
     allocated.get() > before
 }
 
-/// The bytes that this thread has allocated and not freed.
-pub(super) fn held_by_thread() -> Option<u64> {
-    Some(thread::allocatedp::read().ok()?.get().saturating_sub(thread::deallocatedp::read().ok()?.get()))
+/// Makes this thread allocate from the oldest slabs with room, and not reuse what it has just freed. Returns whether the
+/// allocator supports that.
+pub(super) fn bypass_thread_cache() -> bool {
+    is_jemalloc() && "thread.tcache.enabled\0".name().write(false).is_ok()
+}
+
+/// The bytes that this thread has allocated, less those that it has freed.
+#[inline]
+pub fn held_by_thread() -> i64 {
+    thread_local! {
+        static COUNTERS: Option<(thread::ThreadLocal<u64>, thread::ThreadLocal<u64>)> =
+            thread::allocatedp::read().ok().zip(thread::deallocatedp::read().ok());
+    }
+    COUNTERS.with(|counters| {
+        counters.map_or(0, |(allocated, freed)| allocated.get().wrapping_sub(freed.get()) as i64)
+    })
 }
 
 /// Turns huge pages off for this process until its heap is large. Call it before anything is allocated.

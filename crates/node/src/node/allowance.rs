@@ -28,6 +28,8 @@ pub struct Allowance {
     enforced: AtomicU64,
     /// See [`Allowance::for_one_buffer`].
     one_buffer: AtomicUsize,
+    /// See [`Allowance::headroom`].
+    headroom: AtomicU64,
     state: Mutex<State>,
     /// The newest results. It has a lock of its own, which is never held while the system is read.
     published: Mutex<Option<Controller>>,
@@ -64,6 +66,7 @@ impl Allowance {
         Self {
             enforced: AtomicU64::new(controller.map_or(0, |controller| controller.enforced())),
             one_buffer: AtomicUsize::new(usize::MAX),
+            headroom: AtomicU64::new(controller.map_or(u64::MAX, |controller| controller.headroom())),
             published: Mutex::new(controller),
             state: Mutex::new(State { pools, controller, read_at: 0, unread: 0, logged: Logged::Nothing }),
         }
@@ -77,6 +80,7 @@ impl Allowance {
             *lock(&self.published) = Some(controller);
             let half = usize::try_from(controller.for_clients(maxmemory) / 2).unwrap_or(usize::MAX);
             self.one_buffer.store(half, Relaxed);
+            self.headroom.store(controller.headroom(), Relaxed);
             state.log(&controller, used, maxmemory);
         }
         let limit = self.limit(maxmemory);
@@ -91,7 +95,7 @@ impl Allowance {
     }
 
     /// The limit for a node that may evict any key. Fragmentation beyond a usual amount counts towards `maxmemory`, so
-    /// that resident memory stays near it while the sizes of values change. The automatic limit counts it anyway.
+    /// that resident memory stays near it until defragmentation catches up. The automatic limit counts it anyway.
     #[inline]
     pub fn limit_with_eviction(&self, maxmemory: u64) -> u64 {
         if maxmemory > 0 { less_fragmentation(maxmemory, allocator::fragmented()) } else { self.limit(0) }
@@ -116,6 +120,21 @@ impl Allowance {
     #[inline]
     pub fn for_one_buffer(&self) -> usize {
         self.one_buffer.load(Relaxed)
+    }
+
+    /// Bytes that the process could still allocate without danger, at the last reading.
+    #[inline]
+    pub fn headroom(&self) -> usize {
+        usize::try_from(self.headroom.load(Relaxed)).unwrap_or(usize::MAX)
+    }
+
+    /// [`Allowance::headroom`] by a new reading, which takes about a tenth of a millisecond.
+    pub fn measure_headroom(&self) -> usize {
+        let usage = Usage { unused: allocator::unused(), ..Usage::default() };
+        if let Some(room) = Room::tightest(&lock(&self.state).pools.read(), usage) {
+            self.headroom.store(room.headroom(), Relaxed);
+        }
+        self.headroom()
     }
 }
 

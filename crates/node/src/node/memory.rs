@@ -24,6 +24,7 @@ use crate::{
     node::{
         allocator::{Allocator, held_by_thread, is_jemalloc, measure, return_pages_soon},
         allowance::Allowance,
+        defrag::Defrag,
         overhead::{Measurement, Overhead, beside_buffers},
         pressure::Pressure,
     },
@@ -122,6 +123,8 @@ pub struct Memory {
     pub pressure: Pressure,
     /// The nodes of the cluster that have no memory for copies that they should get. Empty unless this node leads.
     pub shortfalls: ArcSwap<BTreeMap<NodeId, Shortfall>>,
+    /// The statistics of defragmentation.
+    pub defrag: Defrag,
     /// What the machine or the control group allows.
     allowance: Allowance,
     /// Whether jemalloc is the allocator.
@@ -152,6 +155,7 @@ impl Memory {
         Self {
             pressure: Pressure::default(),
             shortfalls: ArcSwap::default(),
+            defrag: Defrag::default(),
             allowance: Allowance::new(),
             is_measured,
             startup: at_start
@@ -205,7 +209,8 @@ impl Memory {
     /// The limit that the node enforces under these settings; 0 means none.
     #[inline]
     pub fn limit(&self, settings: &Settings) -> u64 {
-        match settings.policy == Policy::NoEviction || settings.policy.is_volatile() {
+        let keeps_keys = !settings.key_classes.kept().is_empty();
+        match settings.policy == Policy::NoEviction || settings.policy.is_volatile() || keeps_keys {
             true => self.allowance.limit(settings.maxmemory),
             false => self.allowance.limit_with_eviction(settings.maxmemory),
         }
@@ -267,7 +272,7 @@ impl Memory {
 
     /// Adds what this thread has allocated so far to [`Memory::startup`]. An event loop calls it before it serves.
     pub fn count_thread_as_startup(&self) {
-        self.startup.fetch_add(held_by_thread().unwrap_or(0), Relaxed);
+        self.startup.fetch_add(u64::try_from(held_by_thread()).unwrap_or(0), Relaxed);
     }
 
     /// The greatest number of bytes in use that was ever measured.

@@ -33,6 +33,7 @@ pub mod ack_signal;
 pub mod allocator;
 pub mod allowance;
 pub mod conditions;
+pub mod defrag;
 pub mod hot_copies;
 pub mod losses;
 pub mod memory;

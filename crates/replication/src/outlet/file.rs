@@ -17,11 +17,8 @@ use crate::{
     commands::connection::REDIS_VERSION,
     dump::rdb::Writer,
     scripting::Libraries,
-    store::{Shard, copy::Position},
+    store::{Shard, frozen::Step},
 };
-
-/// How many keys are written before the server's reading is looked at again.
-const KEYS_AT_ONCE: usize = 256;
 
 /// Bytes that are read from the disk at a time.
 const CHUNK: usize = 256 << 10;
@@ -115,9 +112,11 @@ impl Outlet {
         if !wants.leaves_out_keys {
             let wanted = self.shards.borrow().wanted();
             for _ in 0..wanted {
-                let shard = self.next_copy(&mut file).await?;
-                self.write_shard(&mut file, &shard).await?;
-                self.shards.borrow_mut().note_written();
+                let mut shard = self.next_copy(&mut file).await?;
+                self.write_shard(&mut file, &mut shard).await?;
+                self.shards.borrow_mut().note_written(&shard);
+                drop(shard);
+                self.pass_on();
                 self.room.notify_waiters();
             }
         }
@@ -142,19 +141,15 @@ impl Outlet {
         }
     }
 
-    async fn write_shard(&self, file: &mut Writer<impl Write>, shard: &Shard) -> io::Result<()> {
-        let mut next = Some(Position { slot: shard.slots().start, db: 0, hash: 0 });
-        while let Some(from) = next {
-            let mut written = Ok(());
-            next = shard.walk_for_copy(from, KEYS_AT_ONCE, |db, key, value, deadline| {
-                // Nothing has expired before its primary says so.
-                let now = 0;
-                if written.is_ok() {
-                    written = file.key(db, key, deadline, value, now);
-                }
-            });
-            written?;
-            self.until_read(FILE_UNREAD_LIMIT).await;
+    /// Writes a shard at the pace of the server, also within a large value.
+    async fn write_shard(&self, file: &mut Writer<impl Write>, shard: &mut Shard) -> io::Result<()> {
+        // Nothing has expired before its primary says so.
+        let (freeze, now) = (shard.freeze(), 0);
+        while shard.read_frozen(&freeze, |_, key| file.part(key, now)) == Step::More {
+            if file.is_full() {
+                file.flush()?;
+                self.until_read(FILE_UNREAD_LIMIT).await;
+            }
         }
         Ok(())
     }

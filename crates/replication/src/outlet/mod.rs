@@ -88,6 +88,8 @@ enum Why {
     SlotRule,
     #[error("its pending writes exceed client-output-buffer-limit")]
     Behind,
+    #[error("the machine or container has no memory for the copy of a shard")]
+    Memory,
     #[error("a node sent data that cannot be applied")]
     Nonsense,
 }
@@ -371,7 +373,13 @@ impl Outlet {
         let mut shards = self.shards.borrow_mut();
         let bound = self.bound();
         if !shards.is_flowing {
-            self.charge(shards.stream.allocated());
+            // A copy takes up to an eighth more than its entries.
+            let (copies, allowance) = (shards.copy_bytes() / 8 * 9, self.node.memory.allowance());
+            self.charge(shards.stream.allocated() + copies);
+            // The published headroom can be 50 ms old, so a copy that has grown beyond it takes a new reading.
+            if copies > allowance.headroom().max(FILE_UNREAD_LIMIT) && allowance.measure_headroom() == 0 {
+                self.fail(Why::Memory);
+            }
             if shards.stream.waiting() > bound.hard {
                 self.fail(Why::Behind);
             }

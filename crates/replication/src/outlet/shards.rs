@@ -63,6 +63,12 @@ enum State {
     Following,
 }
 
+impl State {
+    fn bytes(&self) -> usize {
+        if let Self::Copying(copy) = self { copy.core.used } else { 0 }
+    }
+}
+
 /// All shards.
 pub(super) struct Shards {
     node: Arc<Node>,
@@ -75,6 +81,8 @@ pub(super) struct Shards {
     waiting: BTreeMap<ShardId, (Epoch, LinkNumber)>,
     /// Copies that come, or that are not written into the file yet.
     copies: usize,
+    /// The bytes of their entries.
+    copy_bytes: usize,
     /// Shards that were copied, for the file.
     pub(super) copied: VecDeque<Box<Shard>>,
     /// What the server gets after the file.
@@ -97,6 +105,7 @@ impl Shards {
             all,
             waiting,
             copies,
+            copy_bytes: 0,
             copied,
             stream,
             is_flowing,
@@ -159,10 +168,12 @@ impl Shards {
             (Kind::Copy, State::Awaited | State::Copying(_)) if feeds => {
                 let slots = self.node.store.slots_per_shard();
                 let copy = Shard::with_seed(id, slots, self.node.store.hash_seed);
-                shard.state = State::Copying(Box::new(copy));
+                self.copy_bytes -= mem::replace(&mut shard.state, State::Copying(Box::new(copy))).bytes();
             }
             (Kind::CopyRecords, State::Copying(copy)) if feeds => {
+                self.copy_bytes -= copy.core.used;
                 let is_sound = self.applier.apply(&self.node, copy, bytes);
+                self.copy_bytes += copy.core.used;
                 copy.core.drop_now();
                 if !is_sound {
                     return Err(Why::Nonsense);
@@ -220,8 +231,14 @@ impl Shards {
     }
 
     /// Notes that a copied shard is in the file.
-    pub(super) fn note_written(&mut self) {
+    pub(super) fn note_written(&mut self, copy: &Shard) {
         self.copies -= 1;
+        self.copy_bytes -= copy.core.used;
+    }
+
+    /// The memory of the copies that are not in the file yet.
+    pub(super) fn copy_bytes(&self) -> usize {
+        self.copy_bytes
     }
 
     /// Notes that a connection has ended.
@@ -243,7 +260,7 @@ impl Shards {
     fn give_up_copy(&mut self, id: ShardId) {
         let shard = &mut self.all[usize::from(id.0)];
         if matches!(shard.state, State::Awaited | State::Copying(_)) {
-            shard.state = State::Absent;
+            self.copy_bytes -= mem::take(&mut shard.state).bytes();
             self.copies -= 1;
         }
     }

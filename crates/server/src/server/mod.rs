@@ -537,6 +537,11 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
             Ok(())
         })?;
     }
+    let fragmented = Arc::clone(&node);
+    tasks::thread("defrag", move || {
+        crate::node::defrag::run(&fragmented);
+        Ok(())
+    })?;
     drop((running, loading));
     tracing::info!(port = options.port, tls_port = options.tls_port, cluster = %topology.cluster, node = %node.id, "ready");
     tasks::control("certificates", certificates::keep_fresh(Arc::clone(&node)));

@@ -1,7 +1,7 @@
 //! Fields of INFO that never change. Tools expect them, because both Redis and Valkey have them.
 //!
-//! Most describe mechanisms that Ringfort lacks: forks, an append-only file, modules, active defragmentation, and a main
-//! thread with I/O threads beside it. The others are not measured.
+//! Most describe mechanisms that Ringfort lacks: forks, an append-only file, modules, and a main thread with I/O threads
+//! beside it. The others are not measured.
 
 /// The constant fields of a section: groups of names, each with their value.
 pub(super) fn of(section: &str) -> &'static [(&'static str, &'static [&'static str])] {
@@ -19,7 +19,6 @@ pub(super) fn of(section: &str) -> &'static [(&'static str, &'static [&'static s
                 "mem_cluster_links",
                 "mem_aof_buffer",
                 "mem_overhead_db_hashtable_rehashing",
-                "active_defrag_running",
             ],
         )],
         "Persistence" => &[
@@ -59,7 +58,6 @@ pub(super) fn of(section: &str) -> &'static [(&'static str, &'static [&'static s
                     "active_defrag_misses",
                     "active_defrag_key_hits",
                     "active_defrag_key_misses",
-                    "total_active_defrag_time",
                     "current_active_defrag_time",
                     "unexpected_error_replies",
                     "dump_payload_sanitizations",

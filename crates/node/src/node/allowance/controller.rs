@@ -64,7 +64,7 @@ impl Room {
     }
 
     /// Bytes that can be allocated now without danger.
-    fn headroom(&self) -> u64 {
+    pub(super) fn headroom(&self) -> u64 {
         self.free.saturating_sub(self.reserve() / 2)
     }
 
@@ -144,6 +144,11 @@ impl Controller {
     /// The size of the pool that determines the limit.
     pub(super) fn total(&self) -> u64 {
         self.room.total
+    }
+
+    /// See [`Room::headroom`].
+    pub(super) fn headroom(&self) -> u64 {
+        self.room.headroom()
     }
 
     /// Whether a neighbour could exhaust the pool soon, so that each step needs a new reading.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     commands::CommandError,
-    node::Node,
+    node::{Node, allocator::held_by_thread},
     pubsub::Change,
     router::Router,
     store::{Checkpoint, Role},
@@ -42,6 +42,8 @@ pub(in crate::router) struct Attempt {
     has_grown: bool,
     /// Why the run is aborted, if it is.
     why: Option<AbortReason>,
+    /// The result of [`held_by_thread`] at the start.
+    held_before: i64,
 }
 
 /// Whether the changes of a run can be undone.
@@ -101,7 +103,13 @@ impl Attempt {
             running: None,
             has_grown: false,
             why: None,
+            held_before: held_by_thread(),
         }
+    }
+
+    /// Bytes that the run has allocated and not freed: Lua values, writes, undo and log records, and messages.
+    pub(in crate::router) fn held_bytes(&self) -> usize {
+        usize::try_from(held_by_thread() - self.held_before).unwrap_or(0)
     }
 
     /// Aborts the run. If it is aborted already, the first reason stays.
@@ -202,6 +210,10 @@ impl Router {
     ) -> (Option<AbortReason>, Vec<Change>) {
         let Some(attempt) = self.execution.attempt.take() else { return (None, Vec::new()) };
         let finished = attempt.finish(guards, groups);
+        if finished.0.is_some() {
+            // An idle worker would keep the messages until its next run.
+            self.deferred.messages = Default::default();
+        }
         // Changes that were undone must not be reported.
         guards.iter_mut().for_each(|guard| guard.core.touched.get_mut().clear());
         finished

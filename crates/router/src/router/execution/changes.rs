@@ -132,7 +132,7 @@ impl Router {
         let position = [self.position_of(touched)];
         if self.execution.attempt().is_some() {
             // The script may have to restart.
-            self.deferred.messages.extend(messages);
+            self.deferred.messages.extend(&self.node.pubsub, messages);
         } else if self.is_sync() {
             self.notify_when_replicated(&position, Notice::Messages(messages.collect()));
         } else {

@@ -5,14 +5,48 @@ use std::mem;
 use super::{Failures, Notice, Recorder, TraceLevel};
 use crate::{
     commands::{Reply, pubsub::Message},
+    pubsub::PubSub,
     router::{LogPositions, Request, Router},
+    scripting::Share,
 };
+
+/// A client may subscribe before the run ends, so messages without a subscriber are kept, but only up to this many bytes.
+const UNHEARD_LIMIT: usize = 1 << 20;
+
+/// The messages and keyspace events of one run, in order.
+#[derive(Default)]
+pub(in crate::router) struct Messages {
+    list: Vec<Message>,
+    bytes: usize,
+    /// Prevents evictions for these bytes.
+    share: Share,
+}
+
+impl Messages {
+    pub(in crate::router) fn extend(&mut self, pubsub: &PubSub, messages: impl IntoIterator<Item = Message>) {
+        for message in messages {
+            if self.bytes < UNHEARD_LIMIT || pubsub.receivers(message.kind, &message.channel) > 0 {
+                self.bytes += size_of::<Message>() + message.channel.len() + message.text.len();
+                self.list.push(message);
+            }
+        }
+        self.share.set(self.bytes);
+    }
+
+    pub(in crate::router) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(in crate::router) fn into_vec(self) -> Vec<Message> {
+        self.list
+    }
+}
 
 /// The deferred side effects of one run.
 #[derive(Default)]
 pub(in crate::router) struct Deferred {
     /// Messages and keyspace events to publish.
-    pub(in crate::router) messages: Vec<Message>,
+    pub(in crate::router) messages: Messages,
     /// Errors to count.
     pub(in crate::router) failures: Failures,
     /// The commands that its scripts have run.
@@ -42,7 +76,7 @@ impl Router {
     /// Applies the side effects of a run that has finished. If the run is traced, `out` must hold only its reply.
     pub(in crate::router) fn finish_run(&mut self, written: &LogPositions, out: &mut Reply) {
         self.broadcast_changes();
-        let messages = mem::take(&mut self.deferred.messages);
+        let messages = mem::take(&mut self.deferred.messages).into_vec();
         if !messages.is_empty() {
             self.notify_when_replicated(written, Notice::Messages(messages));
         }

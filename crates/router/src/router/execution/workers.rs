@@ -126,6 +126,11 @@ impl Workers {
         lock(&self.running).retain(|other| !Arc::ptr_eq(other, run));
     }
 
+    /// The number of registered scripts.
+    pub(in crate::router) fn count_runs(&self) -> usize {
+        lock(&self.running).len()
+    }
+
     /// Whether any registered script is running.
     pub(in crate::router) fn runs_scripts(&self) -> bool {
         !lock(&self.running).is_empty()

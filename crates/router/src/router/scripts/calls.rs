@@ -115,7 +115,7 @@ impl Calls {
                 // The script may have to restart, so the message is sent when it is done.
                 let message = Message::of(call.args);
                 out.count(router.node.pubsub.receivers(message.kind, &message.channel));
-                router.deferred.messages.push(message);
+                router.deferred.messages.extend(&router.node.pubsub, [message]);
             }
             "debug" if router.settings.enable_debug_command == Allowed::No || call.args.len() != 3 => {
                 return Err(NOT_ALLOWED);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringfort_cluster::{ShardId, lease::BootTime};
 use ringfort_protocol::{Args, Resp};
 
-use super::{Behavior, Calls, behavior::ScriptKey, log};
+use super::{Behavior, Budget, Calls, Site, behavior::ScriptKey, log};
 use crate::{
     commands::{
         Flags, Reply, Run,
@@ -24,7 +24,7 @@ use crate::{
         routing::Successors,
         transactions::{run_command, run_multi},
     },
-    scripting::{Host, Interrupted, LogLevel},
+    scripting::{Host, Interrupted, LogLevel, is_out_of_memory},
     store::Key,
 };
 
@@ -82,9 +82,19 @@ impl Router {
         let seed = context.seed;
         let calls = Calls::new(call.db, script.rules, self.rights(request.user), context.now);
         let deadline = BootTime(node.clock.boot()) + INLINE_TIME;
-        let mut host = InPlace { router: self, node, guards, request: *request, context, calls, deadline };
+        let mut host = InPlace {
+            router: self,
+            node,
+            guards,
+            request: *request,
+            context,
+            calls,
+            deadline,
+            budget: Budget::default(),
+        };
         // If the script is interrupted, the attempt has the reason.
-        if let Ok(reply) = interpreter.run(&script, seed, out.resp, &mut host) {
+        let reply = interpreter.run(&script, seed, out.resp, &mut host);
+        if let Ok(reply) = reply.and_then(|reply| host.accept(reply)) {
             self.deferred.failures.end_script(&reply);
             out.extend(reply);
             if !is_known_to_stay && self.execution.attempt().is_some_and(|attempt| !attempt.has_grown()) {
@@ -112,12 +122,31 @@ struct InPlace<'a, 'g> {
     calls: Calls,
     /// When the script must leave the event loop. Ignored on a worker.
     deadline: BootTime,
+    budget: Budget,
 }
 
 impl InPlace<'_, '_> {
     fn abort(&mut self, reason: AbortReason) -> Result<(), Interrupted> {
         self.router.abort_script(reason);
         Err(Interrupted)
+    }
+
+    /// Aborts the attempt if it holds more memory than the node can spare.
+    fn check_budget(&mut self) -> Result<(), Interrupted> {
+        let held = self.router.execution.attempt().map_or(0, |attempt| attempt.held_bytes());
+        let checked = self.budget.check(self.node, held, self.router.deferred.messages.bytes());
+        checked.or_else(|error| self.abort(AbortReason::Refused(error)))
+    }
+
+    /// Returns the reply of the script, unless Lua has run out of memory on an event loop. A worker gives it more.
+    fn accept(&mut self, reply: Vec<u8>) -> Result<Vec<u8>, Interrupted> {
+        if is_error(&reply)
+            && is_out_of_memory(&reply)
+            && self.router.execution.attempt().is_some_and(|attempt| attempt.can_move())
+        {
+            self.abort(AbortReason::Long)?;
+        }
+        Ok(reply)
     }
 
     /// Locks the shards that a command needs, or aborts the attempt if the command cannot run in place.
@@ -195,10 +224,11 @@ impl Host for InPlace<'_, '_> {
             self.calls.has_written |= call.command.flags.has(Flags::WRITE) && !is_error(&out.bytes);
         }
         *reply = out.into_bytes();
-        Ok(())
+        self.check_budget()
     }
 
     fn check(&mut self) -> Result<(), Interrupted> {
+        self.check_budget()?;
         let Some(attempt) = self.router.execution.attempt() else { return Ok(()) };
         if let Some(running) = attempt.worker_run() {
             return running.check(self.node).or_else(|error| self.abort(AbortReason::Refused(error)));
@@ -212,5 +242,12 @@ impl Host for InPlace<'_, '_> {
 
     fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
         self.calls.may_run(args)
+    }
+
+    fn spare_memory(&self) -> usize {
+        match self.router.execution.attempt().and_then(|attempt| attempt.worker_run()) {
+            Some(_) => Site::Worker(self.router.shared.workers().count_runs()).spare_memory(self.node),
+            None => Site::Loop.spare_memory(self.node),
+        }
     }
 }

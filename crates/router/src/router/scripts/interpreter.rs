@@ -2,7 +2,7 @@
 //!
 //! Script texts and libraries belong to the node. An interpreter compiles and loads them when it first needs them.
 
-use std::{num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{num::NonZeroUsize, rc::Rc, sync::Arc, time::Duration};
 
 use ringfort_cluster::lease::BootTime;
 use ringfort_protocol::{Args, Resp};
@@ -11,7 +11,7 @@ use super::{Prepared, behavior::Behaviors};
 use crate::{
     commands::{CommandError, connection},
     env::Clock,
-    scripting::{self, Engine, Host, Interrupted, Libraries, Library, LogLevel, Sha, Texts},
+    scripting::{self, Engine, Host, Interrupted, Libraries, Library, LogLevel, Sha, Share, Texts},
 };
 
 /// Bytes that the scripts of one event loop may use.
@@ -96,6 +96,11 @@ impl Interpreter {
             }
         }
         Ok(reply)
+    }
+
+    /// See [`Engine::share`].
+    pub(in crate::router) fn share(&self) -> Rc<Share> {
+        self.engine.share()
     }
 
     pub(super) fn behaviors(&mut self) -> &mut Behaviors {

@@ -23,6 +23,7 @@
 //! | [`library_change`] | parses a change of the libraries, and applies it |
 
 mod behavior;
+mod budget;
 mod calls;
 mod commands;
 mod conduct;
@@ -36,6 +37,7 @@ mod seats;
 use self::conduct::Conduct;
 pub(super) use self::{
     behavior::Behavior,
+    budget::{Budget, Site},
     calls::Calls,
     commands::{fetch_script_texts, run_on_all_nodes},
     in_place::INLINE_TIME,

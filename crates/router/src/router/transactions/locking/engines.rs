@@ -3,15 +3,16 @@
 //! Such a script runs as a coroutine on the event loop. It is suspended at each command, so it needs a Lua state and a stack of
 //! its own until it ends. Each loop has a pool of them.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, rc::Rc, time::Duration};
 
 use corosensei::{Coroutine, CoroutineResult, Yielder, stack::DefaultStack};
 use ringfort_cluster::lease::BootTime;
 use ringfort_protocol::{Args, OwnedArgs, Resp};
 
 use crate::{
-    router::scripts::{Interpreter, Prepared},
-    scripting::{self, Host, Interrupted, LogLevel},
+    node::Node,
+    router::scripts::{Interpreter, Prepared, Site},
+    scripting::{self, Host, Interrupted, LogLevel, Share},
 };
 
 /// Transactions with scripts that one loop runs at a time. Others wait before they take any lock.
@@ -19,6 +20,9 @@ const ENGINES_LIMIT: usize = 64;
 
 /// While the Lua states of the node take more bytes than this, a loop runs only one such script at a time.
 const ENGINES_MEMORY_LIMIT: usize = 512 << 20;
+
+/// Each busy engine of a loop needs this many bytes of free memory.
+const HEADROOM_PER_ENGINE: usize = 8 << 20;
 
 /// An engine is freed after it was idle for this long.
 const IDLE: Duration = Duration::from_secs(10);
@@ -35,8 +39,9 @@ pub(super) struct Engines(VecDeque<(Engine, BootTime)>);
 
 impl Engines {
     /// How many engines may be busy at the moment.
-    pub(super) fn limit() -> usize {
-        if scripting::heap_bytes() < ENGINES_MEMORY_LIMIT as u64 { ENGINES_LIMIT } else { 1 }
+    pub(super) fn limit(node: &Node) -> usize {
+        let affordable = (node.memory.allowance().headroom() / HEADROOM_PER_ENGINE).clamp(1, ENGINES_LIMIT);
+        if scripting::heap_bytes() < ENGINES_MEMORY_LIMIT as u64 { affordable } else { 1 }
     }
 
     /// Takes the engine that was used last, or a new one. Returns `None` if the system has no memory for a stack.
@@ -85,11 +90,14 @@ pub(super) struct Running {
     /// `None` after [`Running::finish`].
     coroutine: Option<Coroutine<Resumption, Suspension, Ended>>,
     result: Option<Ended>,
+    /// The size of the Lua state, and its value at the start.
+    heap: (Rc<Share>, usize),
 }
 
 impl Running {
     /// Sets a script up. It starts at the first [`Running::resume`].
     pub(super) fn new(
+        node: &Node,
         engine: Engine,
         script: Prepared<'static>,
         args: OwnedArgs,
@@ -97,14 +105,27 @@ impl Running {
         resp: Resp,
     ) -> Self {
         let Engine { mut scripts, stack } = engine;
+        let share = scripts.share();
+        let heap = (Rc::clone(&share), share.get());
+        let spare_memory = Site::Coroutine.spare_memory(node);
         let coroutine = Coroutine::with_stack(stack, move |yielder, first| {
             let reply = match first {
                 Resumption::Interrupt => Err(Interrupted),
-                _ => scripts.run(&script.with_args(args.as_args()), seed, resp, &mut Suspending(yielder)),
+                _ => scripts.run(
+                    &script.with_args(args.as_args()),
+                    seed,
+                    resp,
+                    &mut Suspending { yielder, spare_memory },
+                ),
             };
             (scripts, reply.unwrap_or_default())
         });
-        Self { coroutine: Some(coroutine), result: None }
+        Self { coroutine: Some(coroutine), result: None, heap }
+    }
+
+    /// Bytes by which the Lua state had grown at its last check.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.heap.0.get().saturating_sub(self.heap.1)
     }
 
     /// Runs the script until it is suspended. Returns `None` once it has ended.
@@ -139,11 +160,14 @@ impl Drop for Running {
 }
 
 /// The host of a script that runs as a coroutine.
-struct Suspending<'a>(&'a Yielder<Resumption, Suspension>);
+struct Suspending<'a> {
+    yielder: &'a Yielder<Resumption, Suspension>,
+    spare_memory: usize,
+}
 
 impl Host for Suspending<'_> {
     fn call(&mut self, args: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Interrupted> {
-        let Resumption::Reply(bytes) = self.0.suspend(Suspension::Call(args.into(), resp)) else {
+        let Resumption::Reply(bytes) = self.yielder.suspend(Suspension::Call(args.into(), resp)) else {
             return Err(Interrupted);
         };
         *reply = bytes;
@@ -151,17 +175,23 @@ impl Host for Suspending<'_> {
     }
 
     fn check(&mut self) -> Result<(), Interrupted> {
-        matches!(self.0.suspend(Suspension::Check), Resumption::Continue).then_some(()).ok_or(Interrupted)
+        matches!(self.yielder.suspend(Suspension::Check), Resumption::Continue)
+            .then_some(())
+            .ok_or(Interrupted)
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
-        self.0.suspend(Suspension::Log(level, message.to_vec()));
+        self.yielder.suspend(Suspension::Log(level, message.to_vec()));
     }
 
     fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
-        let Resumption::MayRun(may_run) = self.0.suspend(Suspension::MayRun(args.into())) else {
+        let Resumption::MayRun(may_run) = self.yielder.suspend(Suspension::MayRun(args.into())) else {
             return None;
         };
         may_run
+    }
+
+    fn spare_memory(&self) -> usize {
+        self.spare_memory
     }
 }

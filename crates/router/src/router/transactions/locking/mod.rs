@@ -121,12 +121,16 @@ impl Deferred {
 
     /// Queues the keyspace events of the last command behind the earlier messages.
     fn take_events(&mut self, executor: &mut Executor<'_>) {
-        self.run.messages.extend(executor.observed().notifications.drain(..).map(|event| Message {
-            kind: Kind::Channel,
-            channel: event.channel,
-            text: event.text.into(),
-            source: Source::Key(event.key.into()),
-        }));
+        let events = mem::take(&mut executor.observed().notifications);
+        self.run.messages.extend(
+            &executor.node().pubsub,
+            events.into_iter().map(|event| Message {
+                kind: Kind::Channel,
+                channel: event.channel,
+                text: event.text.into(),
+                source: Source::Key(event.key.into()),
+            }),
+        );
     }
 }
 
@@ -291,7 +295,7 @@ impl Transaction<'_> {
             router.node.stats.hits.add(hits);
             router.node.stats.misses.add(misses);
             let complete = |(Ran { replies, deferred, .. }, written)| {
-                router.publish_messages(deferred.run.messages);
+                router.publish_messages(deferred.run.messages.into_vec());
                 router.count_failures(deferred.run.failures);
                 Completed { replies, trace: deferred.run.recorder, written }
             };
@@ -401,7 +405,7 @@ impl Router {
         self.transactions
             .locking
             .scripts
-            .admit(Engines::limit())
+            .admit(Engines::limit(&self.node))
             .into_iter()
             .for_each(|task| self.wake(task));
     }

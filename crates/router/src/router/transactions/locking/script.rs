@@ -18,7 +18,7 @@ use crate::{
         OwnedRequest, Router, Shared,
         execution::workers::Run,
         routing::{Answer, Steps},
-        scripts::{Calls, INLINE_TIME, KILLED, NO_SCRIPT, Prepared, log},
+        scripts::{Budget, Calls, INLINE_TIME, KILLED, NO_SCRIPT, Prepared, log},
         transactions::plan::OwnedCall,
     },
 };
@@ -52,7 +52,7 @@ pub(super) async fn run(
         Ok(script) => {
             let calls = Calls::new(call.db, script.rules, rights, now);
             let start = Start { call, seed: executor.roll(), resp: request.resp };
-            let mut running = Running::new(engine, script, own.args, start.seed, start.resp);
+            let mut running = Running::new(executor.node(), engine, script, own.args, start.seed, start.resp);
             let history = History::default();
             let mut driver = Driver { steps, executor, deferred, calls: Some(calls), timer, start, history };
             let driven = driver.drive(&mut running).await;
@@ -102,7 +102,7 @@ struct Driver<'a, 'e> {
 
 impl Driver<'_, '_> {
     async fn drive(&mut self, running: &mut Running) -> Result<(), Abort> {
-        let mut resumption = Resumption::Continue;
+        let (mut resumption, mut budget) = (Resumption::Continue, Budget::default());
         while let Some(suspension) = running.resume(resumption) {
             resumption = match suspension {
                 Suspension::Call(args, resp) => {
@@ -127,6 +127,9 @@ impl Driver<'_, '_> {
                     Resumption::Continue
                 }
             };
+            let messages = self.deferred.run.messages.bytes();
+            let held = running.held_bytes() + messages + self.executor.held_bytes();
+            budget.check(self.executor.node(), held, messages)?;
             self.timer.check(self.steps).await?;
         }
         Ok(())
@@ -139,7 +142,7 @@ impl Driver<'_, '_> {
         let prepare = move |router: &mut Router, _| {
             // The engine is a new one, and never joins the pool.
             let (engine, script) = router.prepare_on(Engines::default().take()?, &own);
-            Some(Running::new(engine, script.ok()?, own.args, seed, resp))
+            Some(Running::new(&router.node, engine, script.ok()?, own.args, seed, resp))
         };
         let (Some(mut running), Some(calls)) = (self.steps.with(prepare).await, &self.calls) else {
             return Ok(());

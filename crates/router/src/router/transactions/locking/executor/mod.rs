@@ -62,6 +62,9 @@ const CHANGES_ALL: CommandError = CommandError::other(
 /// What a locked key counts against [`CARRY_LIMIT`] beside its name and its value.
 const KEY_BYTES: usize = 128;
 
+/// How many further copies of its effects a commit can make on one node: requests, prepared records and the log.
+const COMMIT_COPIES: usize = 4;
+
 /// A larger value is not transferred only to save round trips.
 const TRANSFERRED_BYTES: usize = 16 << 20;
 
@@ -127,6 +130,8 @@ pub(super) struct Executor<'a> {
     is_time_fixed: bool,
     /// Bytes of keys, copies and effects.
     bytes: usize,
+    /// Bytes of effects alone.
+    effect_bytes: usize,
     /// Bytes of the keys and copies that were prefetched.
     prefetched_bytes: usize,
     /// Whether all nodes answer queries.
@@ -173,6 +178,7 @@ impl<'a> Executor<'a> {
             observed: Observed::default(),
             is_time_fixed: false,
             bytes: 0,
+            effect_bytes: 0,
             prefetched_bytes: 0,
             has_queries,
         }
@@ -182,6 +188,11 @@ impl<'a> Executor<'a> {
     pub(super) fn now(&mut self) -> u64 {
         self.is_time_fixed = true;
         self.context.access.now
+    }
+
+    /// Bytes that the attempt holds, or will need for its commit.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes + COMMIT_COPIES * self.effect_bytes
     }
 
     /// A random number.
@@ -403,6 +414,7 @@ impl<'a> Executor<'a> {
         (outcome, effects): (Outcome, Vec<OwnedCall>),
         ran_at_primary: bool,
     ) -> Result<Vec<u8>, Abort> {
+        self.effect_bytes += outcome.effects.len();
         self.count_bytes(outcome.effects.len())?;
         self.record(call, needs, &outcome.kinds, effects, ran_at_primary)?;
         self.observed.lookups.0 += outcome.lookups.0;

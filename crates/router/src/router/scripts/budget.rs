@@ -1,0 +1,76 @@
+//! Bounds the memory that a running script holds, by what the machine or the control group has free.
+//!
+//! A script may hold as much as is still free, because its commit can copy all of it once. Concurrent scripts reduce the free
+//! memory for each other, so they need no shared account. Lua can allocate much between two checks, so each run also has a
+//! fixed limit for its Lua state.
+
+use crate::{commands::CommandError, node::Node};
+
+/// A run may always hold this many bytes, so that scripts keep working beside a process that takes all memory.
+const LEAST: usize = 4 << 20;
+
+/// The free memory is measured again once a run has used one part in this many of its remaining budget.
+const STEPS: usize = 32;
+
+/// The least growth between two measurements.
+const LEAST_STEP: usize = 256 << 10;
+
+/// Bytes of the messages and keyspace events of one run, however much memory is free.
+const MESSAGES_LIMIT: usize = 256 << 20;
+
+const EXCEEDED: CommandError =
+    CommandError::other("OOM The script holds more memory than this node can spare");
+
+/// The memory budget of one run.
+#[derive(Debug, Default)]
+pub(in crate::router) struct Budget {
+    /// Bytes that the run may hold without another measurement.
+    granted: usize,
+}
+
+impl Budget {
+    /// Checks whether a run may hold `held` bytes, of which `messages` are messages.
+    #[inline]
+    pub(in crate::router) fn check(
+        &mut self,
+        node: &Node,
+        held: usize,
+        messages: usize,
+    ) -> Result<(), CommandError> {
+        if messages > MESSAGES_LIMIT {
+            return Err(EXCEEDED);
+        }
+        if held <= self.granted.max(LEAST) { Ok(()) } else { self.extend(node, held) }
+    }
+
+    #[cold]
+    fn extend(&mut self, node: &Node, held: usize) -> Result<(), CommandError> {
+        let left = node.memory.allowance().measure_headroom().checked_sub(held).ok_or(EXCEEDED)?;
+        self.granted = held + (left / STEPS).max(LEAST_STEP);
+        Ok(())
+    }
+}
+
+/// Where a script runs.
+#[derive(Clone, Copy)]
+pub(in crate::router) enum Site {
+    /// On an event loop. It can move to a worker if it needs more memory.
+    Loop,
+    /// As a coroutine.
+    Coroutine,
+    /// On a worker, as one of this many long runs.
+    Worker(usize),
+}
+
+impl Site {
+    /// Bytes by which the Lua state may grow.
+    #[inline]
+    pub(in crate::router) fn spare_memory(self, node: &Node) -> usize {
+        let allowance = node.memory.allowance();
+        LEAST.max(match self {
+            Self::Loop => allowance.headroom() / 16,
+            Self::Coroutine => allowance.headroom() / 4,
+            Self::Worker(runs) => allowance.measure_headroom() >> runs.clamp(1, 4),
+        })
+    }
+}
