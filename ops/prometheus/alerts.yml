@@ -151,6 +151,16 @@ groups:
           runbook: docs/alerts.md#ringfortcertificateexpires
 
       # Memory.
+      - alert: RingfortWritesRefused
+        expr: increase(ringfort_memory_refused_writes_total[5m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "clients of {{ $labels.instance }} get OOM errors"
+          description: >-
+            A node or a key class is full, and has no key to evict. ringfort doctor names it. Raise its limit, add a node,
+            or let keys be evicted.
+          runbook: docs/alerts.md#ringfortwritesrefused
       - alert: RingfortMemoryNearLimit
         expr: >-
           ringfort_memory_used_bytes / (ringfort_memory_limit_bytes > 0) > 0.9
@@ -159,7 +169,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
           description: >-
             At 100 % it refuses writes, since maxmemory-policy is noeviction. Raise maxmemory, add a node, or let keys be
             evicted.

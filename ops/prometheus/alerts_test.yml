@@ -32,6 +32,7 @@ tests:
       - { series: 'ringfort_keyspace_misses_total{job="ringfort",instance="a"}', values: "0+600x100" }
       - { series: 'ringfort_loop_silence_seconds{job="ringfort",instance="a",loop="0"}', values: "0.1x100" }
       - { series: 'ringfort_clients_refused_total{job="ringfort",instance="a"}', values: "7x100" }
+      - { series: 'ringfort_memory_refused_writes_total{job="ringfort",instance="a"}', values: "7x100" }
       # A node without a limit, and another one that refuses writes when it is full, but is not.
       - { series: 'ringfort_memory_used_bytes{job="ringfort",instance="b"}', values: "99x100" }
       - { series: 'ringfort_memory_limit_bytes{job="ringfort",instance="b"}', values: "0x100" }
@@ -81,6 +82,7 @@ tests:
       - { series: 'ringfort_keyspace_misses_total{job="ringfort",instance="a"}', values: "0+600x60 41400+5400x40" }
       - { series: 'ringfort_loop_silence_seconds{job="ringfort",instance="a",loop="0"}', values: "20x100" }
       - { series: 'ringfort_clients_refused_total{job="ringfort",instance="a"}', values: "0+1x100" }
+      - { series: 'ringfort_memory_refused_writes_total{job="ringfort",instance="a"}', values: "0+1x100" }
       - { series: 'ringfort_load_cores{job="ringfort",instance="a"}', values: "0.4x100" }
       - { series: 'ringfort_load_cores{job="ringfort",instance="b"}', values: "0.1x100" }
       - { series: 'ringfort_node_shards{job="ringfort",instance="a",role="primary"}', values: "128x100" }
@@ -110,3 +112,4 @@ tests:
           - { labels: '{alertname="RingfortShardsShortOfCopies"}', value: 1 }
           - { labels: '{alertname="RingfortShardsWithoutPrimary"}', value: 1 }
           - { labels: '{alertname="RingfortSnapshotFailed"}', value: 1 }
+          - { labels: '{alertname="RingfortWritesRefused"}', value: 1 }

@@ -6,12 +6,13 @@ RINGFORT_TEST_ADDR=host:port names a running server in place of the one node.
 
 import dataclasses
 import os
+import subprocess
 
 import pytest
 from redis.crc import key_slot
 
 from network import Network, Unavailable
-from nodes import CLUSTER_DOOR, Cluster, Node, binary, free_port
+from nodes import CLUSTER_DOOR, ROOT, Cluster, Node, binary, free_port
 
 SLOTS = 16384
 SHARDS = 256
@@ -55,6 +56,14 @@ def network(request):
         pytest.skip(str(why))
     with network:
         yield network
+
+
+@pytest.fixture(scope="session")
+def emulation(tmp_path_factory):
+    """The library that shows a process other cores and control groups."""
+    library = tmp_path_factory.mktemp("emulation") / "emulation.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/clients/emulation.c"], check=True)
+    return library
 
 
 @dataclasses.dataclass

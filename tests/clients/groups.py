@@ -67,6 +67,11 @@ class EmulatedGroup:
         self.thread = threading.Thread(target=self.account)
         self.thread.start()
 
+    def resize(self, limit: int) -> None:
+        self.limit = limit
+        (self.parent / "resized").write_text(f"{limit}\n")
+        (self.parent / "resized").rename(self.parent / "memory.max")
+
     def account(self) -> None:
         while not self.closed.wait(0.005):
             used = sum(memory(process, "RssAnon") for process in self.members.read_text().split())

@@ -290,9 +290,16 @@ pub const METRICS: &[Metric] = &[
     gauge("memory_peak_bytes", "Highest measured memory usage since the start.", |facts| {
         facts.node.memory.peak() as f64
     }),
-    gauge("memory_limit_bytes", "The memory limit, `maxmemory`; 0 means no limit.", |facts| {
-        facts.node.config.load().maxmemory as f64
-    }),
+    gauge(
+        "memory_limit_bytes",
+        "The memory limit: `maxmemory`, or else the automatic limit; 0 if there is neither.",
+        |facts| facts.node.memory.allowance().expected_limit(facts.node.config.load().maxmemory) as f64,
+    ),
+    Metric {
+        name: "memory_refused_writes_total",
+        help: "Writes of this node's clients that were refused with `OOM`.",
+        read: Read::Node(Kind::Counter, |facts| facts.node.tallies.out_of_memory() as f64),
+    },
     gauge(
         "memory_evicts",
         "Whether keys are evicted when memory is short: 1, or 0 if writes are refused then (`noeviction`).",

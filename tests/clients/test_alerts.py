@@ -1,0 +1,241 @@
+"""Each alert of ops/prometheus fires on the metrics of real nodes that have its fault, and not before.
+
+A test scrapes the nodes in each state. `promtool test rules` then evaluates the unchanged rules as if that state had
+lasted: gauges keep their values, and counters repeat their growth every minute.
+"""
+
+import contextlib
+import json
+import re
+import shutil
+import signal
+import subprocess
+import urllib.request
+
+import pytest
+
+from caches import MIB, fill
+from groups import EmulatedGroup
+from nodes import ADMIN_DOOR, CLUSTER_DOOR, PATIENCE, Cluster, Connection, ErrorReply
+from test_prometheus import RULES, program
+from test_tls import files, make_certificates
+
+TEXT = (RULES / "alerts.yml").read_text()
+USED_METRICS = set(re.findall(r"ringfort_\w+", TEXT))
+# Minutes that each state lasts: longer than a rule's range and its `for` together.
+MINUTES = 25
+SMALL = ["--shards", "16", "--threads", "1"]
+PATIENT = [*SMALL, "--lease-ms", "10000"]
+TESTED = set()
+
+
+def expects(*names):
+    """Gives a test the alerts that it must set off."""
+    alerts = {f"Ringfort{name}" for name in names}
+    TESTED.update(alerts)
+    return pytest.mark.parametrize("alerts", [alerts], ids=["+".join(names)])
+
+
+def scrape(nodes):
+    """The samples that the rules use, by series, with the labels that Prometheus adds."""
+    samples = {}
+    for node in nodes:
+        target, page = f'job="ringfort",instance="{node.name}"', ""
+        url = "http://{}:{}/metrics".format(*node.door(ADMIN_DOOR))
+        with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=PATIENCE) as response:
+            page = response.read().decode()
+        samples[f"up{{{target}}}"] = float(bool(page))
+        for name, labels, value in re.findall(r"^(\w+)(?:\{(.*)\})? (\S+)$", page, re.M):
+            if name in USED_METRICS:
+                samples[f"{name}{{{target},{labels}}}"] = float(value)
+    return samples
+
+
+@pytest.fixture
+def firing(tmp_path):
+    """A function that returns the alerts that fire after a sequence of scrapes."""
+    promtool = program("promtool")
+
+    def values(series, scrapes):
+        seen = [samples.get(series) for samples in scrapes]
+        if "_total{" not in series:
+            return " ".join(f"_x{MINUTES}" if value is None else f"{value:f}x{MINUTES - 1}" for value in seen)
+        counts = [value or 0 for value in seen]
+        pairs = zip([0, *counts], counts, strict=False)
+        return " ".join(f"{old * MINUTES:f}+{max(0, new - old):f}x{MINUTES - 1}" for old, new in pairs)
+
+    def evaluate(*scrapes):
+        inputs = [{"series": series, "values": values(series, scrapes)} for series in scrapes[-1]]
+        # The test expects no alert, so promtool lists those that fire.
+        query = {"expr": 'ALERTS{alertstate="firing"}', "eval_time": f"{len(scrapes) * MINUTES - 1}m"}
+        test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]}
+        file = tmp_path / "rules_test.yml"
+        file.write_text(json.dumps({"rule_files": [str(RULES / "alerts.yml")], "tests": [test]}))
+        done = subprocess.run([promtool, "test", "rules", file], capture_output=True, text=True, timeout=PATIENCE)
+        alerts = set(re.findall(r'alertname="(\w+)"', done.stdout + done.stderr))
+        assert (done.returncode == 0) == (not alerts), done.stdout + done.stderr
+        return alerts
+
+    return evaluate
+
+
+@pytest.fixture
+def fault(firing, alerts):
+    """A context in which a test causes its fault. No alert fires before it, and the expected ones fire after it."""
+
+    @contextlib.contextmanager
+    def context(cluster, nodes=None, repeat=lambda: None):
+        before, missing = {}, set(alerts)
+
+        def is_healthy():
+            before.update(scrape(nodes or cluster.nodes))
+            return not firing(before)
+
+        def all_fire():
+            repeat()
+            missing.difference_update(firing(before, scrape(nodes or cluster.nodes)))
+            return not missing
+
+        cluster.until("no alert fires", is_healthy)
+        yield
+        with contextlib.suppress(TimeoutError):
+            cluster.until("the alerts fire", all_fire)
+        assert not missing, scrape(nodes or cluster.nodes)
+
+    return context
+
+
+def test_each_alert_has_a_test():
+    assert set(re.findall(r"- alert: (\w+)", TEXT)) == TESTED
+
+
+@pytest.fixture
+def contained(tmp_path, emulation):
+    """A node with default settings, and its container."""
+    with contextlib.closing(EmulatedGroup(128 * MIB, tmp_path, emulation)) as group, Cluster(0) as cluster:
+        node = cluster.new()
+        node.prefix, node.arguments = group.prefix, PATIENT
+        cluster.start(node)
+        yield cluster, group
+
+
+@expects("MemoryNearLimit", "WritesRefused")
+def test_a_full_node_with_default_settings(fault, contained):
+    cluster, _ = contained
+    with fault(cluster):
+        assert fill(cluster.nodes[0], "key:", 2_500, 50_000)[0].startswith("OOM")
+
+
+@expects("MachineMemoryShort")
+def test_a_container_that_is_too_small(fault, contained):
+    cluster, group = contained
+    with fault(cluster):
+        assert fill(cluster.nodes[0], "key:", 700, 50_000) == []
+        group.resize(32 * MIB)
+
+
+@expects("EvictionAgeShort", "HitRatioFallen")
+def test_a_cache_that_is_too_small(fault):
+    with Cluster(1, arguments=[*PATIENT, "--maxmemory", "4mb", "--maxmemory-policy", "allkeys-lru"]) as cluster:
+        (node,), reads = cluster.nodes, [("GET", f"old:{number}") for number in range(1_000)]
+        with node.connect() as client:
+            assert fill(node, "old:", len(reads)) == [] and all(client.pipeline(reads))
+            with fault(cluster):
+                assert fill(node, "new:", 20_000) == []
+                client.pipeline(reads)
+
+
+@expects("SnapshotFailed", "ClientsRefused")
+def test_a_failed_save_and_too_many_clients(fault):
+    with Cluster(1, arguments=PATIENT) as cluster, cluster.nodes[0].connect() as client, fault(cluster):
+        (node,) = cluster.nodes
+        shutil.rmtree(node.data / "snapshots", ignore_errors=True)
+        (node.data / "snapshots").touch()
+        assert isinstance(client("SAVE"), ErrorReply)
+        assert client("CONFIG", "SET", "maxclients", 1) == "OK"
+        assert not node.answers()
+
+
+@expects("LongCommand")
+def test_a_long_command(fault):
+    arguments = [*PATIENT, "--enable-debug-command", "local"]
+    with Cluster(1, arguments=arguments) as cluster, cluster.nodes[0].connect() as client, fault(cluster):
+        client.send(("SET", "key", "v"), ("DEBUG", "HOLD", "key", PATIENCE))
+
+
+@expects("CertificateExpires")
+def test_a_certificate_near_its_end(firing, alerts, tmp_path):
+    for days, expected in [("30", set()), ("7", alerts)]:
+        make_certificates(tmp_path / days, "--days", days)
+        with Cluster(1, arguments=[*PATIENT, *files(tmp_path / days), "--tls-cluster", "yes"]) as cluster:
+            assert firing(scrape(cluster.nodes)) == expected
+
+
+@expects("ClocksApart")
+def test_clocks_that_differ(firing, alerts):
+    """Processes on one machine share its clock, so the test adds a second to the measured skew."""
+    with Cluster(2, arguments=PATIENT) as cluster:
+        cluster.until("a skew is known", lambda: any("clock_skew" in series for series in scrape(cluster.nodes)))
+        samples = scrape(cluster.nodes)
+    skewed = {series: value + 1 for series, value in samples.items() if "clock_skew" in series}
+    assert firing(samples | skewed) - firing(samples) == alerts
+
+
+def own_key(client):
+    """A key of the node whose cluster port this is."""
+    return next(key for key in range(100) if client("SET", key, "v") == "OK")
+
+
+@expects("ReplicaLags")
+def test_a_stalled_replica(fault):
+    with Cluster(2, arguments=PATIENT) as cluster, Connection(cluster.nodes[0].door(CLUSTER_DOOR)) as client:
+        key = own_key(client)
+        assert client("WAIT", 1, 0) == 1
+        with fault(cluster, cluster.nodes[:1]):
+            cluster.nodes[1].signal(signal.SIGSTOP)
+            client.send(("SET", key, bytes(20 * MIB)))
+
+
+@expects("NodeOverShare")
+def test_a_hot_key(fault):
+    with Cluster(2, arguments=PATIENT) as cluster, Connection(cluster.nodes[0].door(CLUSTER_DOOR)) as client:
+        key = own_key(client)
+        with fault(cluster, repeat=lambda: all(client("GET", key) for _ in range(300))):
+            assert client("SET", key, bytes(MIB // 2)) == "OK"
+
+
+@expects("NodeGone", "NodeUnreachable", "ShardsShortOfCopies", "ShardsRefuseWrites", "NoMemoryForCopies")
+def test_a_failure_without_room_for_a_repair(fault):
+    arguments = [*SMALL, "--lease-ms", "1000", "--replication-mode", "sync", "--maxmemory", "16mb"]
+    with Cluster(arguments=arguments) as cluster, fault(cluster):
+        assert fill(cluster.nodes[0], "key:", 1_700, 10_000) == []
+        cluster.nodes[2].kill()
+
+
+@expects("NoMajority", "NodeDegraded")
+def test_a_lost_quorum(fault):
+    with Cluster(arguments=[*SMALL, "--lease-ms", "1000"]) as cluster, fault(cluster):
+        for node in cluster.nodes[:2]:
+            node.kill()
+
+
+@contextlib.contextmanager
+def without_replicas(mode):
+    arguments = [*SMALL, "--lease-ms", "1000", "--replicas", "0", "--replication-mode", mode]
+    with Cluster(2, arguments=arguments) as cluster:
+        assert fill(cluster.nodes[0], "key:", 100) == []
+        yield cluster
+
+
+@expects("ShardsWithoutPrimary", "ShardsAwaitConsent")
+def test_a_crash_without_replicas_in_sync_mode(fault):
+    with without_replicas("sync") as cluster, fault(cluster):
+        cluster.nodes[1].kill()
+        cluster.start(cluster.nodes[1])
+
+
+@expects("DataLost")
+def test_a_crash_without_replicas_in_async_mode(fault):
+    with without_replicas("async") as cluster, fault(cluster):
+        cluster.nodes[1].kill()
+        cluster.start(cluster.nodes[1])
