@@ -24,13 +24,6 @@ PATIENT = ["--lease-ms", "5000"]
 NUMBERS = itertools.count()
 
 
-@pytest.fixture(scope="module")
-def emulation(tmp_path_factory):
-    library = tmp_path_factory.mktemp("emulation") / "emulation.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/clients/emulation.c"], check=True)
-    return library
-
-
 @pytest.fixture
 def emulated_group(tmp_path, emulation):
     with contextlib.closing(EmulatedGroup(GROUP, tmp_path, emulation)) as group:
@@ -100,6 +93,25 @@ def test_nodes_with_default_settings_outlive_a_full_control_group(group, count):
 
 def test_the_limit_of_a_parent_group_counts_and_its_page_cache_does_not(emulated_group):
     check_defaults(emulated_group, 1)
+
+
+def test_a_percentage_and_the_share_of_shards_follow_a_resized_container(emulated_group):
+    arguments = ["--shards", "32", "--replicas", "0", "--maxmemory-policy", "allkeys-lru"]
+    with Cluster(0, arguments=[*PATIENT, *arguments]) as cluster:
+        node = cluster.new()
+        node.prefix = emulated_group.prefix
+        node.arguments += ["--maxmemory", "25%"]
+        cluster.start(node)
+        add(cluster, Shape(64))
+
+        def resize(size, shards):
+            emulated_group.resize(size)
+            cluster.until("the limit follows", lambda: info(node, "memory")["maxmemory"] == size // 4)
+            cluster.until("shards move", lambda: abs(cluster.seen(node, node)["primary_of"] - shards) <= 2)
+
+        resize(GROUP, 16)
+        resize(GROUP // 3, 8)
+        resize(GROUP * 3, 24)
 
 
 @pytest.mark.parametrize("machine", ["64 cores", "cpuset"])

@@ -5,12 +5,31 @@ use std::{io, sync::Arc, time::Duration};
 use ringfort_cluster::{Change, MemoryLimit};
 
 use super::Control;
-use crate::runtime::tasks;
+use crate::{
+    env::memory::Pools,
+    runtime::{tasks, ticks},
+};
 
 /// Pause before a failed announcement is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// How often the size of the machine or the container is read.
+const RESIZE_CHECK: Duration = Duration::from_millis(500);
+
 impl Control {
+    /// Updates this node's capacity when its machine or container is resized.
+    pub(super) async fn follow_resizes(self: Arc<Self>) {
+        let pools = Pools::find();
+        let Some(mut previous) = pools.smallest() else { return };
+        loop {
+            ticks::tick(RESIZE_CHECK).await;
+            let Some(memory) = pools.smallest() else { continue };
+            // A control group that could not be read seems unlimited, so growth needs a second reading.
+            self.node.config.adopt_memory(memory.min(previous));
+            previous = memory;
+        }
+    }
+
     /// Keeps the file and the topology up to date with this node's capacity.
     pub(super) async fn publish_capacity(self: Arc<Self>) {
         let mut versions = self.tell.subscribe();

@@ -218,6 +218,7 @@ async fn start_serving(control: Arc<Control>) {
     tasks::control("balancer", Arc::clone(&control).balance_by_load());
     tasks::control("key classes", Arc::clone(&control).share_key_classes());
     tasks::control("capacity", Arc::clone(&control).publish_capacity());
+    tasks::control("resizes", Arc::clone(&control).follow_resizes());
     tasks::control("saves", Arc::clone(&control).lead_saves());
     tasks::control("save points", Arc::clone(&control).save_when_due());
     tasks::control("dropped copies", Arc::clone(&control).report_dropped_copies());

@@ -54,6 +54,19 @@ impl Config {
         }
     }
 
+    /// Adopts the present size of the machine or the container, to which a percentage refers.
+    pub fn adopt_memory(&self, memory: u64) {
+        if self.load().capacity.memory == memory {
+            return;
+        }
+        let _one_at_a_time = lock(&self.of_cluster);
+        let mut settings = Settings::clone(&self.load());
+        resolve(&mut settings, memory);
+        tracing::info!(memory, maxmemory = settings.maxmemory, "the machine or the container was resized");
+        self.store(settings);
+        self.limit_changed.notify_one();
+    }
+
     /// Lets defaults that are set from now on apply to a node that was restarted with `maxmemory 0`. Call it once the node
     /// is admitted: only then does it know the newest default.
     pub fn accept_later_defaults(&self) {
@@ -78,6 +91,19 @@ mod tests {
             assert!(read(bad, 1_000).unwrap_err().ends_with("between 1% and 100%"), "{bad}");
         }
         assert!(read("75%", 0).unwrap_err().contains("give a size"));
+    }
+
+    #[test]
+    fn only_a_percentage_follows_a_resize() {
+        let config = Config::default();
+        let resize = |memory| {
+            config.adopt_memory(memory);
+            config.load().maxmemory
+        };
+        config.adopt_default_limit(DefaultLimit { limit: MemoryLimit::Percent(50), since: Version(1) });
+        assert_eq!([1_000, 400, 2_000].map(resize), [500, 200, 1_000]);
+        config.change(&[(NAME, "7")]).unwrap();
+        assert_eq!(resize(1_000), 7);
     }
 
     #[test]
