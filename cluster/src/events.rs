@@ -108,7 +108,7 @@ pub enum Kind {
     Note,
     /// A node had no majority of the council for a while.
     NoMajority,
-    /// Shards stay short of copies because no node has the memory for them. Needs format 4.
+    /// Shards stay short of copies for lack of memory, or keys were evicted for a repair. Needs format 4.
     Memory,
     /// Nodes observe a fault of the network, of name look-ups, of a disk, or a node that keeps failing. Needs format 4.
     Degraded,

@@ -57,9 +57,19 @@ pub fn needs_replacement(topology: &Topology, shard: &Shard) -> bool {
 pub fn replaces_stopping_nodes(topology: &Topology) -> bool {
     let holders = topology.nodes.iter().filter(|(_, node)| node.accepts_shards());
     let (staying, absent): (Vec<_>, Vec<_>) = holders.partition(|(id, _)| stays(topology, id));
+    must_replace(topology, staying.len(), absent.len())
+}
+
+/// Whether a node's copies would be rebuilt elsewhere if it stopped while all other nodes run.
+pub fn stop_needs_repair(topology: &Topology) -> bool {
+    let holders = topology.nodes.values().filter(|node| node.accepts_shards()).count();
+    must_replace(topology, holders.saturating_sub(1), 1)
+}
+
+fn must_replace(topology: &Topology, staying: usize, absent: usize) -> bool {
     let min = topology.min_replicas();
-    topology.may_refuse_writes_without(absent.len())
-        && staying.len() > usize::from(min)
+    topology.may_refuse_writes_without(absent)
+        && staying > usize::from(min)
         && topology.settings.replicas >= min
 }
 
@@ -183,9 +193,9 @@ mod tests {
     fn copies_go_only_to_nodes_that_stay_and_have_room() {
         let mut topology = stopping();
         topology.apply(&Change::Leave(info(2, 1).member())).unwrap();
-        let space = |limit, held| Space { limit, used: 0, shards: vec![held; 4] };
+        let space = |limit, held| Space { limit, used: 0, shards: vec![held; 4], ..Space::default() };
         let spaces = BTreeMap::from([
-            (node(1), space(u64::MAX, Held { bytes: 100, is_complete: true })),
+            (node(1), space(u64::MAX, Held { bytes: 100, is_complete: true, ..Held::default() })),
             (node(2), space(u64::MAX, Held::default())),
             (node(3), space(300, Held::default())),
         ]);

@@ -7,7 +7,7 @@
 //! - [`topology`]: the value that is agreed on; [`change`]: how it changes; [`events`]: what that means to people.
 //! - [`loss`]: the record of lost data.
 //! - [`ring`]: which nodes a shard prefers; [`placement`]: where its copies shall be, by bounded loads (`balance`);
-//!   [`planner`]: the steps that lead there, as far as there is [`room`];
+//!   [`planner`]: the steps that lead there, as far as there is [`room`]; [`repair`]: when to wait for a stopped node;
 //!   [`capacity`]: the memory limits from which each node's share follows; [`flapping`]: nodes that keep failing.
 //! - [`lease`]: which nodes may serve, and which are surely dead.
 //! - [`council`]: how the nodes agree on a change, by Raft.
@@ -41,6 +41,7 @@ pub mod loss;
 pub mod placement;
 pub mod planner;
 pub mod refusals;
+pub mod repair;
 pub mod ring;
 pub mod room;
 mod shared_map;

@@ -7,29 +7,51 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, ShardId};
+use crate::{
+    codec::{self, Since},
+    ids::{NodeId, ShardId},
+};
 
 /// New copies leave one byte in this many of a node's limit free, so that writes go on.
 pub const HEADROOM_SHARE: u64 = 10;
 
-/// What a node reports of its memory. Bytes that eviction could free are left out.
+/// What a node reports of its memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Space {
     /// Its limit; `u64::MAX` if there is none.
     pub limit: u64,
-    /// The bytes in use.
+    /// The bytes in use, without those that eviction could free.
     pub used: u64,
     /// What it has of each shard, by number.
     pub shards: Vec<Held>,
+    /// The number of keys that it has evicted so far.
+    #[serde(with = "Since::<{ codec::RETENTION }>")]
+    pub evicted_keys: u64,
+    /// Whether some of its clients or users have writes wait for a replica, even in `async` mode.
+    #[serde(with = "Since::<{ codec::RETENTION }>")]
+    pub has_sync_writers: bool,
 }
 
 /// What a node has of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The bytes of its entries.
+    /// The bytes of its entries, without those that eviction could free.
     pub bytes: u64,
     /// Whether the copy is complete.
     pub is_complete: bool,
+    /// The bytes that eviction could free.
+    #[serde(with = "Since::<{ codec::RETENTION }>")]
+    pub evictable: u64,
+    /// Whether a key class protects some of its keys from eviction.
+    #[serde(with = "Since::<{ codec::RETENTION }>")]
+    pub has_kept_keys: bool,
+}
+
+impl Held {
+    /// The bytes of all its entries.
+    pub(crate) fn total(&self) -> u64 {
+        self.bytes + self.evictable
+    }
 }
 
 /// The copies that a node has no memory for.
@@ -159,9 +181,17 @@ mod tests {
 
     /// A source with ten shards of 100 bytes, and a target with a limit of 1,000 that has none of them.
     fn spaces(used: u64) -> BTreeMap<NodeId, Space> {
-        let source =
-            Space { limit: u64::MAX, used: 1_000, shards: vec![Held { bytes: 100, is_complete: true }; 10] };
-        [(SOURCE, source), (TARGET, Space { limit: 1_000, used, shards: vec![Held::default(); 10] })].into()
+        let source = Space {
+            limit: u64::MAX,
+            used: 1_000,
+            shards: vec![Held { bytes: 100, is_complete: true, ..Held::default() }; 10],
+            ..Space::default()
+        };
+        [
+            (SOURCE, source),
+            (TARGET, Space { limit: 1_000, used, shards: vec![Held::default(); 10], ..Space::default() }),
+        ]
+        .into()
     }
 
     fn copies(count: u16) -> Vec<Transfer> {
@@ -202,7 +232,7 @@ mod tests {
     #[test]
     fn a_complete_copy_is_never_given_up() {
         let mut spaces = spaces(2_000);
-        spaces.get_mut(&TARGET).unwrap().shards[0] = Held { bytes: 50, is_complete: true };
+        spaces.get_mut(&TARGET).unwrap().shards[0] = Held { bytes: 50, is_complete: true, ..Held::default() };
         assert!(Room::new(&spaces).count_begun(&copies(1)).is_empty());
     }
 

@@ -161,6 +161,23 @@ def test_a_repair_that_does_not_fit_is_left_undone_and_reported():
         assert present(first, "key:", range(17_000)) == 17_000
 
 
+def test_doctor_names_the_limits_that_a_restart_in_sync_mode_needs():
+    with cache([Shape(16)] * 3, "noeviction", "--replication-mode", "sync", "--shards", "64") as cluster:
+        first, _, last = cluster.nodes
+        assert fill(first, "key:", 1_700, 10_000) == []
+        doctor = [cluster.executable, "doctor", "--json", "--node", first.name]
+        findings = json.loads(subprocess.run(doctor, capture_output=True, timeout=PATIENCE).stdout)["findings"]
+        (finding,) = [finding for finding in findings if "would refuse writes" in finding["what"]]
+        limit = finding["mend"][0].split("maxmemory ")[1].split()[0]
+        for node in cluster.nodes:
+            with node.connect() as connection:
+                assert connection("CONFIG", "SET", "maxmemory", limit) == "OK"
+        cluster.until_settled(3)
+        last.signal(signal.SIGTERM)
+        assert last.wait() == 0
+        assert fill(first, "new:", 300) == []
+
+
 def test_with_eviction_a_repair_makes_room_for_itself():
     with cache(EQUAL) as cluster, limits_hold(cluster):
         first = cluster.nodes[0]

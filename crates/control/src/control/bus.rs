@@ -190,7 +190,13 @@ impl Served {
                     return tracing::warn!(%error, "another node sent a malformed message");
                 }
             };
-            if transport::send(&mut stream, &transport::encode(&told)).await.is_err() {
+            let answer = match told {
+                Told::Space(_) if self.council.topology().load().supports(codec::RETENTION) => {
+                    codec::encode_in(codec::RETENTION, &told)
+                }
+                _ => transport::encode(&told),
+            };
+            if transport::send(&mut stream, &answer).await.is_err() {
                 return;
             }
         }

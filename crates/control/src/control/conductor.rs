@@ -15,12 +15,19 @@ use ringfort_cluster::{
     events::Kind,
     flapping, handover,
     loss::Cause,
-    placement::{Placement, place},
+    placement::Placement,
     planner::{Limits, next_steps_within, progress},
+    repair,
     room::Room,
 };
 
-use super::{events, restoring::Restoring, survey::Survey, transport::Calls};
+use super::{
+    events,
+    repair_cost::RepairCost,
+    restoring::Restoring,
+    survey::{Spaces, Survey},
+    transport::Calls,
+};
 use crate::node::Node;
 
 /// Steps in one proposal: far below its limit in bytes.
@@ -29,9 +36,19 @@ pub const STEPS_AT_ONCE: usize = 512;
 /// How long a dead node keeps its copies while shards refuse writes for lack of them. It outlasts most pauses.
 const URGENT_REPAIR_AFTER_MS: u32 = 1_000;
 
-/// The version of the topology, the nodes that were given up, when the memory of the nodes was surveyed, and the nodes
-/// that get no primaries because they keep failing.
-type Basis = (Version, BTreeSet<NodeId>, u64, BTreeSet<NodeId>);
+/// The inputs of one round of planning.
+#[derive(PartialEq)]
+struct Basis {
+    version: Version,
+    /// The nodes whose copies are due to be rebuilt elsewhere.
+    absent: BTreeSet<NodeId>,
+    /// The absent nodes to which `repair-delay` applies.
+    expected: BTreeSet<NodeId>,
+    /// When the memory of the nodes was surveyed.
+    surveyed: u64,
+    /// The nodes that get no primaries because they keep failing.
+    held_back: BTreeSet<NodeId>,
+}
 
 /// Steps that give shards a primary.
 #[derive(Default)]
@@ -61,11 +78,19 @@ pub struct Conductor {
     survey: Survey,
     /// Whether the last planning left copies to be made.
     copies_left: bool,
+    /// The dead nodes whose delayed repair an event has announced.
+    announced: BTreeSet<NodeId>,
+    repair_cost: Arc<RepairCost>,
 }
 
 impl Conductor {
     /// A conductor that has not seen anything yet.
-    pub fn new(node: Arc<Node>, council: Arc<Council>, calls: Calls) -> Self {
+    pub(super) fn new(
+        node: Arc<Node>,
+        council: Arc<Council>,
+        calls: Calls,
+        repair_cost: Arc<RepairCost>,
+    ) -> Self {
         let (dead_since, orphaned_since, restoring, settled, survey, copies_left) = Default::default();
         Self {
             node,
@@ -78,6 +103,8 @@ impl Conductor {
             settled,
             survey,
             copies_left,
+            announced: BTreeSet::new(),
+            repair_cost,
         }
     }
 
@@ -85,10 +112,12 @@ impl Conductor {
     pub async fn turn(&mut self) -> bool {
         if !self.council.is_leader() {
             self.dead_since.clear();
+            self.announced.clear();
             self.orphaned_since.clear();
             self.restoring = Restoring::default();
             self.settled = None;
             self.survey.publish(&self.node, &self.council, BTreeMap::new(), 0);
+            self.repair_cost.report_soon(&self.node, &self.calls, &self.council);
             return false;
         }
         let topology = self.council.topology().load_full();
@@ -107,15 +136,19 @@ impl Conductor {
             tracing::debug!(%error, "could not update the Raft membership to match the topology");
         }
         let (spaces, surveyed) = self.survey.latest(now);
-        let replaced = self.to_replace(&topology, gone, now);
-        let seen =
-            (topology.version, replaced, surveyed, flapping::held_back(&topology, self.node.clock.wall_ms()));
+        let absent = self.to_replace(&topology, gone, now);
+        let expected = self.expected_back(&topology, &absent, now);
+        let held_back = flapping::held_back(&topology, self.node.clock.wall_ms());
+        let seen = Basis { version: topology.version, absent, expected, surveyed, held_back };
         let mut steps = Vec::new();
         if self.settled.as_ref() != Some(&seen) {
             let mut room = Room::new(&spaces);
-            let mut wanted = place(&topology, &seen.1);
-            flapping::withhold_primaries(&topology, &seen.3, &mut wanted);
+            let repair::Plan { mut wanted, awaited } =
+                repair::plan(&topology, &seen.absent, &seen.expected, &spaces);
+            self.announce_delay(&topology, &awaited);
+            flapping::withhold_primaries(&topology, &seen.held_back, &mut wanted);
             steps = Self::placement(&topology, &wanted, &mut room);
+            self.count_evictions(&topology, &wanted, &steps, &spaces);
             self.copies_left = progress(&topology, &wanted).moves_left > 0;
             if !spaces.is_empty() || !self.copies_left {
                 self.survey.publish(&self.node, &self.council, room.shortfalls(), now);
@@ -179,6 +212,7 @@ impl Conductor {
     fn note_deaths(&mut self, topology: &Topology, now: u64) {
         let dead = |id: &NodeId| topology.nodes.get(id).is_some_and(|node| node.state == NodeState::Dead);
         self.dead_since.retain(|id, _| dead(id));
+        self.announced.retain(dead);
         for id in topology.nodes.keys().filter(|id| dead(id)) {
             self.dead_since.entry(*id).or_insert(now);
         }
@@ -206,6 +240,55 @@ impl Conductor {
             gone.extend(topology.nodes.keys().filter(is_stopping));
         }
         gone
+    }
+
+    /// The absent nodes that announced their stop, and whose `repair-delay` has not passed.
+    fn expected_back(&self, topology: &Topology, absent: &BTreeSet<NodeId>, now: u64) -> BTreeSet<NodeId> {
+        if !topology.supports(codec::RETENTION) {
+            return BTreeSet::new();
+        }
+        let delay = u64::from(self.node.config.load().repair_delay) * 1_000_000_000;
+        let is_expected = |id: &NodeId| {
+            let dead_for = self.dead_since.get(id).map_or(0, |since| now.saturating_sub(*since));
+            topology.nodes[id].leaving
+                && dead_for < delay
+                && !topology.is_superseded(id)
+                && !topology.is_fenced(id)
+        };
+        absent.iter().copied().filter(is_expected).collect()
+    }
+
+    /// Adds one event for each dead node whose repair is delayed.
+    fn announce_delay(&mut self, topology: &Topology, awaited: &BTreeSet<NodeId>) {
+        for id in awaited {
+            if self.dead_since.contains_key(id) && self.announced.insert(*id) {
+                let (address, delay) =
+                    (&topology.nodes[id].info.address, self.node.config.load().repair_delay);
+                let text = format!(
+                    "{}:{} is awaited for up to {delay} s (repair-delay), because the other nodes are too full to \
+                     rebuild its replicas",
+                    address.host, address.client_port
+                );
+                events::note(&self.council, Kind::Memory, Some(*id), text);
+            }
+        }
+    }
+
+    /// Starts the count of evictions with a repair that needs them, and ends it with the repair.
+    fn count_evictions(
+        &self,
+        topology: &Topology,
+        wanted: &[Placement],
+        steps: &[ShardChange],
+        spaces: &Spaces,
+    ) {
+        if repair::is_started_by(topology, steps) {
+            if topology.supports(codec::RETENTION) && repair::would_evict(wanted, spaces) {
+                self.repair_cost.start(spaces);
+            }
+        } else if steps.is_empty() && !repair::is_running(topology) {
+            self.repair_cost.report_soon(&self.node, &self.calls, &self.council);
+        }
     }
 
     /// The steps towards the wanted placement, and the handing over of nodes that are about to stop.

@@ -3,7 +3,7 @@
 //! The node announces its stop, and the controller names an in-sync replica as the successor of each of its shards. Where
 //! there is none, the node waits for the full syncs under way and [plans](ringfort_cluster::handover) new ones. It also
 //! waits for other stopping nodes, which may need its vote or its replicas. If writes need a number of
-//! replicas, it waits until the controller has rebuilt its copies on other nodes.
+//! replicas, it waits until the controller has rebuilt its copies on other nodes, as far as they fit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use ringfort_cluster::{
     Change, NodeId, Shard, ShardId, Topology,
     handover::{self, Plan, has_successor, needs_replacement, receivers, stays},
+    repair,
     room::{Room, Space},
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -37,6 +38,9 @@ const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node waits for free memory on other nodes when nothing else is left to hand over.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a node waits for replicas that do not fit. Memory usage is higher for a moment after full syncs.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a node waits for a quorum that may be gone for good, and for a primary that may have just failed.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -166,9 +170,10 @@ impl Control {
         let mut copies = Copies::default();
         let mut progress = Watched::new((usize::MAX, 0));
         let mut idle_since = None;
+        let mut has_room = true;
         loop {
             let topology = self.council.topology().load_full();
-            let pending = pending(&self.node, &topology, makes_copies);
+            let pending = pending(&self.node, &topology, makes_copies, has_room);
             let advances = copies.observe(&self.node, &topology);
             let loaded = self.node.snapshots.loads.loaded.load(Ordering::Relaxed);
             let stalled_for = progress.update((pending, advances + loaded));
@@ -186,6 +191,16 @@ impl Control {
                 return Outcome::Failed("the handover has stalled");
             }
             if makes_copies && self.is_announced(&topology) {
+                if has_room
+                    && stalled_for >= REPLACEMENT_TIMEOUT
+                    && self.is_out_of_room(&topology, &mut copies).await
+                {
+                    tracing::warn!(
+                        "the other nodes have no memory to replace all replicas of this node; some shards will refuse \
+                         writes until it is back"
+                    );
+                    has_room = false;
+                }
                 let plan = self.plan_copies(&topology, &mut copies).await;
                 let is_full = plan.without_room > 0 && plan.targets.is_empty() && copies.knows_all(&topology);
                 if is_full && stalled_for >= ROOM_TIMEOUT {
@@ -203,13 +218,8 @@ impl Control {
         }
     }
 
-    /// Plans one round of copies.
-    async fn plan_copies(&self, topology: &Topology, copies: &mut Copies) -> Plan {
-        let me = self.node.member();
-        let needs_copy = |shard: &Shard| shard.primary == Some(me) && !has_successor(topology, shard);
-        if !topology.shards.iter().any(needs_copy) || receivers(topology).next().is_none() {
-            return Plan::default();
-        }
+    /// Asks the nodes for their memory, unless their reports are recent.
+    async fn renew_survey(&self, topology: &Topology, copies: &mut Copies) {
         let is_due = copies.spaces.as_ref().is_none_or(|(_, at)| at.elapsed() >= SURVEY_INTERVAL);
         if is_due {
             let alive = topology.nodes.keys().filter(|id| topology.alive(id).is_some());
@@ -220,6 +230,26 @@ impl Control {
             });
             copies.spaces = Some((join_all(reports).await.into_iter().flatten().collect(), Instant::now()));
         }
+    }
+
+    /// Whether the other nodes lack the memory to replace any more of this node's replicas.
+    async fn is_out_of_room(&self, topology: &Topology, copies: &mut Copies) -> bool {
+        if !topology.shards.iter().any(|shard| awaits_replacement(&self.node, topology, shard)) {
+            return false;
+        }
+        self.renew_survey(topology, copies).await;
+        copies.knows_all(topology)
+            && copies.spaces.as_ref().is_some_and(|(spaces, _)| repair::is_out_of_room(topology, spaces))
+    }
+
+    /// Plans one round of copies.
+    async fn plan_copies(&self, topology: &Topology, copies: &mut Copies) -> Plan {
+        let me = self.node.member();
+        let needs_copy = |shard: &Shard| shard.primary == Some(me) && !has_successor(topology, shard);
+        if !topology.shards.iter().any(needs_copy) || receivers(topology).next().is_none() {
+            return Plan::default();
+        }
+        self.renew_survey(topology, copies).await;
         let mut room = copies.spaces.as_ref().map_or_else(Room::unbounded, |(spaces, _)| Room::new(spaces));
         let plan = handover::plan(topology, me, &copies.stalled, &mut room);
         copies.progress.retain(|target, _| plan.targets.contains(target));
@@ -260,12 +290,17 @@ impl Control {
     }
 }
 
-/// The number of shards that the node still waits for.
-fn pending(node: &Node, topology: &Topology, makes_copies: bool) -> usize {
+/// Whether a shard would refuse writes without this node's copy.
+fn awaits_replacement(node: &Node, topology: &Topology, shard: &Shard) -> bool {
+    shard.is_in_sync(node.member()) && needs_replacement(topology, shard)
+}
+
+/// The number of shards that the node still waits for. Replacements of its replicas count only if the cluster `has_room`.
+fn pending(node: &Node, topology: &Topology, makes_copies: bool, has_room: bool) -> usize {
     let has_receiver = receivers(topology).next().is_some();
     let is_pending = |(id, shard): &(ShardId, &Shard)| match shard.primary {
         Some(primary) if !makes_copies => primary == node.member() && has_successor(topology, shard),
-        Some(_) if shard.is_in_sync(node.member()) && needs_replacement(topology, shard) => true,
+        Some(_) if has_room && awaits_replacement(node, topology, shard) => true,
         Some(primary) => has_receiver && !stays(topology, &primary.node),
         // The controller may promote this node's copy.
         None => makes_copies && has_receiver && shard.is_held_by(&node.id) && has_complete_copy(node, *id),

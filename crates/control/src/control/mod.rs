@@ -29,6 +29,7 @@ mod promotion;
 pub mod queues;
 pub mod reachability;
 mod recover;
+mod repair_cost;
 pub mod report;
 mod restoring;
 mod saving;
@@ -153,6 +154,7 @@ pub struct Control {
     late: Mutex<Vec<ShardId>>,
     /// Wakes the conductor.
     conduct: Arc<Notify>,
+    repair_cost: Arc<repair_cost::RepairCost>,
     /// Deaths that this node is proposing.
     ending: Mutex<Vec<Change>>,
     /// Woken when the cluster has removed this node.
@@ -184,6 +186,7 @@ pub fn start(start: Start) -> Arc<Control> {
         tell: start.tell,
         late: Mutex::default(),
         conduct: Arc::default(),
+        repair_cost: Arc::default(),
         ending: Mutex::default(),
         removed: Notify::new(),
         slot_rule: tokio::sync::Mutex::default(),
@@ -471,8 +474,12 @@ impl Control {
     }
 
     async fn conduct(self: Arc<Self>) {
-        let mut conductor =
-            Conductor::new(Arc::clone(&self.node), Arc::clone(&self.council), self.calls.clone());
+        let mut conductor = Conductor::new(
+            Arc::clone(&self.node),
+            Arc::clone(&self.council),
+            self.calls.clone(),
+            Arc::clone(&self.repair_cost),
+        );
         loop {
             // Either wakes it; which one does not matter.
             let _ = tokio::time::timeout_at(ticks::next(CONDUCT), self.conduct.notified()).await;

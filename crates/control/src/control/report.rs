@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_cluster::handover;
 use serde::{Deserialize, Serialize};
 
 use super::{beats::Beats, cross_shard::CrossShard, queues, usage::Usage};
@@ -59,6 +60,9 @@ pub struct Report {
     /// The names of the [queue libraries](queues) whose keys it could evict.
     #[serde(default)]
     pub evictable_queues: BTreeSet<String>,
+    /// Whether writes need the copies of a stopping node to be rebuilt on the others.
+    #[serde(default)]
+    pub stop_needs_repair: bool,
 }
 
 /// For how many seconds the certificate that a node shows is still valid; `None` if it does not use TLS.
@@ -88,6 +92,7 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         key_classes: settings.key_classes.to_string(),
         classes: node.store.classes.ledger().usage(),
         evictable_queues: queues::evictable(node),
+        stop_needs_repair: handover::stop_needs_repair(&node.topology.load()),
         load_ns: Some(node.load.rates().total().cost().primary),
     };
     serde_json::to_string(&report).expect("plain data")

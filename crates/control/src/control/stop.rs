@@ -87,6 +87,11 @@ impl Control {
         if let Some(text) = event {
             self.note_before_exit(Kind::DataLost, &text).await;
         }
+        tokio::select! {
+            biased;
+            () = self.repair_cost.report(&self.node, &self.calls, &self.council) => {}
+            () = tokio::time::sleep(LEAVE_LIMIT) => {}
+        }
         self.leave().await;
         result
     }

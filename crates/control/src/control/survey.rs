@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
@@ -77,10 +77,17 @@ pub(super) fn space(node: &Node) -> Space {
         };
         let kept = bytes.saturating_sub(evictable_bytes);
         evictable += bytes - kept;
-        Held { bytes: kept, is_complete }
+        Held { bytes: kept, is_complete, evictable: bytes - kept, has_kept_keys: store.has_kept_keys(id) }
     };
     let shards = (0..store.shards()).map(ShardId).map(held).collect();
-    Space { limit: gauge.limit, used: gauge.kept.saturating_sub(evictable), shards }
+    Space {
+        limit: gauge.limit,
+        used: gauge.kept.saturating_sub(evictable),
+        shards,
+        evicted_keys: node.stats.evicted.get(),
+        has_sync_writers: node.clients.asked_for_sync.load(Ordering::Relaxed)
+            || node.users.all().iter().any(|user| user.syncs_writes),
+    }
 }
 
 impl Survey {

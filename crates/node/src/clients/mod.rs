@@ -486,6 +486,8 @@ pub struct Clients {
     pub replicas: Replicas,
     /// Connections that were closed because a web browser may be behind them.
     pub browsers: Browsers,
+    /// Whether any client has sent `CLIENT SYNC-WRITES ON` since the process started.
+    pub asked_for_sync: AtomicBool,
 }
 
 /// What event loops look at in each turn: in one line of the cache, which is hardly ever written to.

@@ -323,6 +323,7 @@ pub static DIRECTIVES: &[Directive] = &[
     },
     number!("replica-reads-max-staleness", integer, replica_staleness_ms, 300..=3_600_000),
     flag!("balance-by-load", balance_by_load),
+    number!("repair-delay", integer, repair_delay, 0..=INT),
     flag!("cluster-slot-stats-enabled", slot_stats),
     number!("tcp-keepalive", integer, tcp_keepalive, 0..=MOST_KEEPALIVE),
     fixed!("tcp-backlog", "511").at(When::Never),

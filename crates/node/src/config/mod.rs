@@ -187,6 +187,8 @@ pub struct Settings {
     pub snapshot_wait: u32,
     /// Seconds for which a stopping node may hand its shards over.
     pub shutdown_timeout: u32,
+    /// Seconds for which a stopped node is awaited if rebuilding its replicas would evict keys.
+    pub repair_delay: u32,
     /// What clients may leave unread.
     pub output_limits: OutputLimits,
     /// What a client may send.
@@ -323,6 +325,7 @@ impl Default for Settings {
             stop_writes_on_bgsave_error: false,
             snapshot_wait: 30,
             shutdown_timeout: 300,
+            repair_delay: 300,
             events: Classes::default(),
             output_limits: OutputLimits::default(),
             enable_debug_command: Allowed::No,

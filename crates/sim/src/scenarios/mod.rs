@@ -15,6 +15,7 @@ mod names;
 mod order;
 mod outages;
 mod read_leases;
+mod repairs;
 mod replacement;
 mod scale;
 mod script_groups;

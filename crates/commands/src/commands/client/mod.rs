@@ -316,6 +316,7 @@ fn no_touch(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> 
 
 fn sync_writes(cx: &mut SessionCx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     cx.client.asks_for_sync = yes_or_no(args.at(2), "ON", "OFF")?;
+    cx.node.clients.asked_for_sync.fetch_or(cx.client.asks_for_sync, Ordering::Relaxed);
     cx.out.ok();
     Ok(())
 }

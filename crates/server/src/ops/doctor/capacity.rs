@@ -17,7 +17,7 @@ use crate::control::status::NodeStatus;
 const TOLERATED: f64 = 0.9;
 
 /// Placement lets a node have this much of its fair share.
-const IMBALANCE: f64 = 1.05;
+pub(super) const IMBALANCE: f64 = 1.05;
 
 const MIB: f64 = (1 << 20) as f64;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::council::Blocked;
 use serde::Serialize;
 
-use super::{capacity, classes, degradation, durability, load, memory};
+use super::{capacity, classes, degradation, durability, load, memory, restart};
 use crate::{
     control::{
         report::Report,
@@ -93,6 +93,7 @@ const CHECKS: &[Check] = &[
     certificate,
     memory::overbooked,
     memory::unlimited,
+    restart::lacks_room,
     load::busy_node,
     load::few_shards,
     capacity::unequal_limits,

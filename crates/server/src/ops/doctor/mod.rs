@@ -7,6 +7,7 @@ mod degradation;
 mod durability;
 mod load;
 mod memory;
+mod restart;
 mod slot_rule;
 
 use serde::Serialize;
