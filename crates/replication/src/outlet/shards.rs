@@ -430,7 +430,7 @@ mod tests {
             usize::from(!answer.is_empty())
         };
         assert_eq!((answer.len(), answers(&mut pair.shards), answers(&mut pair.shards)), (0, 1, 0));
-        pair.shards.note_written();
+        pair.shards.note_written(&Shard::new(ShardId(0), 1));
         assert_eq!(answers(&mut pair.shards), 1);
     }
 }
