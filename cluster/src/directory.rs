@@ -20,6 +20,7 @@ use crate::{
     disk::{self, Mirrored},
     fatal::Fatal,
     generation::{self, Generation},
+    host,
     ids::{ClusterId, Incarnation, NodeId},
 };
 
@@ -64,7 +65,7 @@ impl Directory {
     ///
     /// `fresh` is 160 random bits: the name that the node is given if it has none yet.
     pub fn open(path: &Path, fresh: NodeId) -> Result<Self, Fatal> {
-        match disk::create_directory(path, &mut disk::sync_directory) {
+        match disk::create_directory(path, &mut host::sync_directory) {
             Err(_) if path.exists() && !path.is_dir() => {
                 return Err(Fatal::NotADirectory { path: path.to_owned() });
             }
@@ -157,7 +158,7 @@ impl Directory {
         }
         let path = self.path.join(FOUNDING);
         let changed = if is_founding { File::create(&path).map(drop) } else { std::fs::remove_file(&path) };
-        changed.and_then(|()| disk::sync_directory(&self.path)).map_err(|error| Fatal::disk(&path, error))
+        changed.and_then(|()| host::sync_directory(&self.path)).map_err(|error| Fatal::disk(&path, error))
     }
 
     /// Notes that the cluster has removed this node: a later [`Directory::open`] fails with [`Fatal::Removed`].

@@ -63,7 +63,7 @@ pub(crate) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
     let mut at = range.start;
     while at < range.end {
         let length = (range.end - at).min(CHUNK as u64);
-        file.write_all_at(&[0; CHUNK][..length as usize], at)?;
+        host::write_at(file, &[0; CHUNK][..length as usize], at)?;
         at += length;
     }
     host::sync_all(file)
@@ -75,10 +75,10 @@ pub(crate) fn create(path: &Path, size: u64, head: &[u8], allocate: &Allocate) -
     let make = || {
         let file = options().create(true).truncate(true).open(&unfinished)?;
         allocate(&file, 0..size)?;
-        file.write_all_at(head, 0)?;
+        host::write_at(&file, head, 0)?;
         host::sync_all(&file)?;
         std::fs::rename(&unfinished, path)?;
-        sync_directory(path.parent().unwrap_or(Path::new(".")))?;
+        host::sync_directory(path.parent().unwrap_or(Path::new(".")))?;
         Ok(file)
     };
     make().map_err(|error| {
@@ -122,11 +122,6 @@ pub(crate) fn create_directory(path: &Path, sync: &mut dyn FnMut(&Path) -> io::R
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }
-}
-
-/// Makes names that were created in a directory durable.
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    host::sync_all(&File::open(path)?)
 }
 
 fn options() -> OpenOptions {
@@ -192,7 +187,7 @@ impl<T: Serialize + DeserializeOwned> Mirrored<T> {
             }
             // The copy at the end first: a file that was just made has none there.
             for start in [self.room, 0] {
-                self.file.write_all_at(&copy, start)?;
+                host::write_at(&self.file, &copy, start)?;
                 host::sync_data(&self.file)?;
             }
             Ok(())
@@ -227,7 +222,7 @@ mod tests {
             synced.clear();
             create_directory(&path(name), &mut |above| {
                 synced.push(above.to_owned());
-                sync_directory(above)
+                host::sync_directory(above)
             })
             .unwrap();
             synced.clone()

@@ -252,7 +252,7 @@ def test_a_damaged_section_costs_its_shard_only():
         until_loaded(cluster, 1)
         with node.connect() as connection:
             assert connection("DBSIZE") == 2_000 - section["keys"]
-        assert str(path) in node.logged() and "it starts empty" in node.logged()
+        assert str(path) in node.logged() and "could not read the snapshot" in node.logged()
 
 
 # Runs a node with a file system of 1 MiB for its snapshots, which only it sees.

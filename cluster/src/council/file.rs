@@ -340,7 +340,7 @@ impl Segment {
             if at + bytes.len() as u64 > self.capacity {
                 return Err(io::Error::from(io::ErrorKind::StorageFull));
             }
-            self.file.write_all_at(bytes, at)?;
+            host::write_at(&self.file, bytes, at)?;
             host::sync_data(&self.file)
         };
         write().map_err(|error| Fatal::disk(&self.path, error))

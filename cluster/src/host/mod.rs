@@ -1,4 +1,4 @@
-//! What this crate takes from its process: tasks, blocking waits and disk syncs.
+//! What this crate takes from its process: tasks, blocking waits and durable writes.
 //!
 //! Without the feature `simulation`, each function is the plain call. With it, a simulator that is installed on the
 //! current thread takes them over.
@@ -9,6 +9,8 @@ pub mod simulation;
 use std::{
     fs::File,
     io,
+    os::unix::fs::FileExt,
+    path::Path,
     sync::mpsc::{Receiver, SyncSender},
 };
 
@@ -31,7 +33,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHand
 pub fn sync_all(file: &File) -> io::Result<()> {
     #[cfg(feature = "simulation")]
     if let Some(simulator) = simulation::installed() {
-        return simulator.sync(true);
+        return simulator.sync(file, true);
     }
     file.sync_all()
 }
@@ -40,9 +42,28 @@ pub fn sync_all(file: &File) -> io::Result<()> {
 pub fn sync_data(file: &File) -> io::Result<()> {
     #[cfg(feature = "simulation")]
     if let Some(simulator) = simulation::installed() {
-        return simulator.sync(false);
+        return simulator.sync(file, false);
     }
     file.sync_data()
+}
+
+/// Makes the names in a directory durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        return simulator.sync_directory(path);
+    }
+    File::open(path)?.sync_all()
+}
+
+/// Writes at an offset of a readable file. Bytes that were synced must be overwritten only by this function, so that the
+/// simulator can tear the write.
+pub fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = simulation::installed() {
+        simulator.before_write(file, offset..offset + bytes.len() as u64)?;
+    }
+    file.write_all_at(bytes, offset)
 }
 
 /// Sends a message to a thread that waits in [`receive`]. Returns whether that thread is still there.

@@ -1,6 +1,6 @@
 //! The interface through which a simulator controls this crate, and an openraft runtime that uses it.
 
-use std::{cell::Cell, io, pin::Pin, time::Duration};
+use std::{cell::Cell, fs::File, io, ops::Range, path::Path, pin::Pin, time::Duration};
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use rand::{SeedableRng, rngs::SmallRng};
@@ -17,8 +17,14 @@ pub trait Simulator {
     /// The next seeded random number.
     fn random(&self) -> u64;
 
-    /// Simulates a sync of the disk. `allocates` says whether it needs free space.
-    fn sync(&self, allocates: bool) -> io::Result<()>;
+    /// Simulates a sync of a file. `allocates` says whether it needs free space.
+    fn sync(&self, file: &File, allocates: bool) -> io::Result<()>;
+
+    /// Simulates a sync of a directory.
+    fn sync_directory(&self, path: &Path) -> io::Result<()>;
+
+    /// Announces a write to these bytes of a file.
+    fn before_write(&self, file: &File, range: Range<u64>) -> io::Result<()>;
 
     /// Suspends the current simulated thread until [`Simulator::unpark`] is called in its process.
     fn park(&self);

@@ -13,4 +13,4 @@
 
 pub mod scripting;
 
-use ringfort_runtime::runtime;
+use ringfort_runtime::{env, runtime};

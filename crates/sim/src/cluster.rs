@@ -22,7 +22,7 @@ use crate::{
     cli,
     env::{
         net::TcpStream,
-        sim::{links, machine, process},
+        sim::{disk, links, machine, process},
     },
     node::Node,
     server,
@@ -88,6 +88,7 @@ impl Cluster {
         let node = machine::add();
         let own = format!("--bind {} --announce-host {}", machine::address(node), machine::name(node));
         let directory = self.data_dir(node);
+        disk::mount(node, directory.clone());
         let words =
             DEFAULTS.split(' ').chain(own.split(' ')).chain(["--data-dir", directory.to_str().unwrap()]);
         self.flags.borrow_mut().push(words.map(String::from).collect());
@@ -118,10 +119,12 @@ impl Cluster {
         process::end(node, process::KILLED);
     }
 
-    /// Cuts the power of a node's machine, so that its connections are not closed. It is off until the next start.
+    /// Cuts the power of a node's machine, so that its connections are not closed and unsynced writes may be lost. It is off
+    /// until the next start.
     pub(crate) fn power_off(&self, node: usize) {
         tracing::info!(node, "power off");
         process::power_off(node);
+        disk::lose_power(node);
     }
 
     /// Sends SIGTERM.
@@ -141,6 +144,7 @@ impl Cluster {
         assert!(!self.is_running(node));
         tracing::info!(node, "wipe");
         fs::remove_dir_all(self.data_dir(node)).or_else(ignore_missing).unwrap();
+        disk::mount(node, self.data_dir(node));
     }
 }
 

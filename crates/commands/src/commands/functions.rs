@@ -102,11 +102,7 @@ pub static CHANGE: Command = Command {
         let Some(mut changed) = changed else { return out.null() };
         changed.version = (shard.core.epoch.0.max(changed.version.0), changed.version.1 + 1);
         out.bulk(&codec::encode(&changed.version));
-        let changed = Arc::new(changed);
-        if node.libraries.renew(&changed) {
-            drop(shard);
-            keep(node, &changed);
-        }
+        renew(node, changed);
     }),
     ..AT_NODE
 };
@@ -116,6 +112,10 @@ const AT_NODE: Command = Command { flags: Flags::REPEATABLE, ..Command::BASE };
 /// Reads the libraries that this node has kept in a file, and keeps them there from now on.
 pub fn open(shelf: &Shelf, file: PathBuf) -> io::Result<()> {
     match std::fs::read(&file) {
+        // Earlier releases did not sync the file, so a power loss could leave it like this.
+        Ok(bytes) if bytes.iter().all(|byte| *byte == 0) => {
+            tracing::warn!(file = %file.display(), "the file of function libraries is empty; using those of other nodes");
+        }
         Ok(bytes) => match codec::decode::<Libraries>(&bytes) {
             Ok(libraries) => _ = shelf.renew(&Arc::new(libraries)),
             Err(error) => {
@@ -133,19 +133,19 @@ pub fn open(shelf: &Shelf, file: PathBuf) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes over libraries that are newer, and keeps them on disk.
+/// Takes over libraries that are newer.
 pub fn renew(node: &Node, libraries: Libraries) {
-    let libraries = Arc::new(libraries);
-    if node.libraries.renew(&libraries) {
-        keep(node, &libraries);
-    }
+    node.libraries.renew(&Arc::new(libraries));
 }
 
-fn keep(node: &Node, libraries: &Libraries) {
-    if let Some(file) = node.libraries.file()
-        && let Err(error) = files::write(file, &codec::encode(libraries))
-    {
-        tracing::error!(file = %file.display(), %error, "the function libraries could not be saved to disk");
+/// Writes each new version of the libraries to their file, for as long as the node runs.
+pub fn keep_saved(shelf: &Shelf) {
+    while let Some(file) = shelf.file() {
+        shelf.save_next(|libraries| {
+            if let Err(error) = files::replace(file, &codec::encode(libraries)) {
+                tracing::error!(file = %file.display(), %error, "the function libraries could not be saved to disk");
+            }
+        });
     }
 }
 

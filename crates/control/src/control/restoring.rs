@@ -50,6 +50,8 @@ pub(super) struct Restoring {
     known_for: BTreeMap<ShardId, Epoch>,
     /// The snapshots that any node keeps, by name.
     manifests: BTreeMap<String, Manifest>,
+    /// For each shard, the nodes that have found it damaged, each with the name of the snapshot.
+    damaged: BTreeMap<ShardId, Vec<(Member, String)>>,
     /// Whether nodes save what they have when they are stopped.
     saves_at_stop: bool,
     /// The nodes whose stop was planned, and which may have saved.
@@ -319,6 +321,10 @@ impl Restoring {
         Some((member, self.known.get(&member)?))
     }
 
+    fn damage(&self, id: ShardId) -> impl Iterator<Item = &(Member, String)> {
+        self.damaged.get(&id).into_iter().flatten()
+    }
+
     /// Where a shard comes from that has `waited` so long for absent nodes. Only snapshots that are newer than its `copy` in
     /// memory count.
     fn source(&self, topology: &Topology, id: ShardId, copy: Option<Position>, waited: Duration) -> Source {
@@ -337,7 +343,9 @@ impl Restoring {
             // An operator may have given the file to another node. The one that wrote it comes first.
             let mut lists =
                 owner.iter().chain(topology.nodes.keys()).filter_map(|id| self.kept_by(topology, id));
-            if let Some((on, _)) = lists.find(|(_, kept)| kept.iter().any(has)) {
+            let is_damaged =
+                |on: &Member| self.damage(id).any(|(member, name)| member == on && *name == manifest.id);
+            if let Some((on, _)) = lists.find(|(on, kept)| kept.iter().any(has) && !is_damaged(on)) {
                 best = Source::Node { on, snapshot: manifest.id.clone() };
                 if section.is_final && section.position.is_some_and(|at| at.epoch == shard.epoch) {
                     return best;
@@ -347,7 +355,7 @@ impl Restoring {
             if let Some(owner) = owner.filter(is_awaited) {
                 return Source::Away(owner);
             }
-            // The file is gone, or the snapshot was never completed there. An older one may have the shard.
+            // The file is gone or damaged, or the snapshot was never completed there. An older one may have the shard.
         }
         let uses_snapshots = self.saves_at_stop || !self.manifests.is_empty();
         // The last primary is the last of the holders.
@@ -386,7 +394,11 @@ impl Restoring {
             (Source::Nothing, Some((position, step))) => {
                 (Some(*position), Cause::StaleReplica(stale_replica(topology, shard, step)?))
             }
-            (Source::Nothing, None) => return Some(Cause::NoCopy),
+            (Source::Nothing, None) => {
+                return Some(
+                    self.damage(id).next().map_or(Cause::NoCopy, |(on, _)| Cause::DamagedSnapshot(on.node)),
+                );
+            }
         };
         let mut ends = saved.iter().filter(|saved| saved.2.is_final).filter_map(|saved| saved.2.position);
         (!ends.any(|end| end.epoch == shard.epoch && Some(end) <= position)).then_some(cause)
@@ -428,17 +440,26 @@ impl Restoring {
     ) -> BTreeSet<ShardId> {
         let asked = loads.into_iter().map(async |((member, id), shards)| {
             let waiting: Vec<ShardId> = shards.iter().map(|shard| shard.0).collect();
-            let order = Order::Load { id, shards };
-            (member, waiting, ask(node, calls, topology, member, order).await)
+            let order = Order::Load { id: id.clone(), shards };
+            (member, id, waiting, ask(node, calls, topology, member, order).await)
         });
         let mut failed = BTreeSet::new();
-        for (member, shards, report) in join_all(asked).await {
-            if !matches!(report, Ok(Report::Done)) {
-                tracing::warn!(%member, ?report, "a node is not ready to load shards from a snapshot");
-                failed.extend(shards);
-                // It may have something else by now.
-                self.known.remove(&member);
+        for (member, id, shards, report) in join_all(asked).await {
+            match report {
+                Ok(Report::Done) => continue,
+                Ok(Report::Verifying) => {}
+                Ok(Report::Damaged(damaged)) => {
+                    damaged
+                        .into_iter()
+                        .for_each(|shard| self.damaged.entry(shard).or_default().push((member, id.clone())));
+                }
+                report => {
+                    tracing::warn!(%member, ?report, "a node is not ready to load shards from a snapshot");
+                    // It may have something else by now.
+                    self.known.remove(&member);
+                }
             }
+            failed.extend(shards);
         }
         failed
     }

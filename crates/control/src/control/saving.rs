@@ -44,6 +44,9 @@ const POINTS_TICK: Duration = Duration::from_secs(1);
 /// Pause after a save that has failed, before one is begun unasked.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// Saves for repeated flushes start at least this many times their duration apart.
+const FLUSH_SAVE_SPACING: u32 = 10;
+
 /// The event for a snapshot of one node.
 const SAVED_ALONE: &str = "has saved a snapshot of the shards that no other node takes over";
 
@@ -175,7 +178,7 @@ impl Control {
     /// Has a snapshot saved whenever one is due by the setting `save`, while this node leads.
     pub(super) async fn save_when_due(self: Arc<Self>) {
         let started = self.node.clock.wall_ms();
-        let mut last_try = None;
+        let (mut last_try, mut was_for_flush) = (None, false);
         loop {
             tokio::time::sleep(POINTS_TICK).await;
             let settings = self.node.config.load();
@@ -192,12 +195,15 @@ impl Control {
                 self.node.clock.wall_ms().saturating_sub(figures.saved_at.unwrap_or(started)) / 1_000;
             let whole = Save { id: String::new(), is_whole: true };
             let reports = self.ask_all(&whole, || Order::Changes).await;
+            let pause = Duration::from_nanos(figures.took.unwrap_or(0)) * FLUSH_SAVE_SPACING;
+            let is_for_flush = reports.iter().any(|(_, report)| matches!(report, Ok(Report::Flushed(_))))
+                && !(was_for_flush && last_try.is_some_and(|at| at.elapsed() < pause));
             let changes = reports.into_iter().map(|(_, report)| match report {
-                Ok(Report::Changes(changes)) => changes,
+                Ok(Report::Changes(changes) | Report::Flushed(changes)) => changes,
                 _ => 0,
             });
-            if settings.save.is_due(seconds, changes.sum()) {
-                last_try = Some(Instant::now());
+            if is_for_flush || settings.save.is_due(seconds, changes.sum()) {
+                (last_try, was_for_flush) = (Some(Instant::now()), is_for_flush);
                 match self.save(true, false).await {
                     Ok(_) => tracing::info!(seconds, "a save point was reached; starting a snapshot"),
                     Err(why) => tracing::warn!(why, "a snapshot is due, but could not be started"),

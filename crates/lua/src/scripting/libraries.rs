@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, Mutex, OnceLock},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -11,13 +12,19 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{FunctionInfo, Library};
-use crate::runtime::lock::lock;
+use crate::{
+    env::blocking::{self, Condvar},
+    runtime::lock::lock,
+};
 
 /// Bytes that all libraries may have together: they go to each node in one message.
 pub const LIBRARIES_LIMIT: usize = 8 << 20;
 
 /// Libraries for which a node remembers an unclaimed change. More than fit into [`LIBRARIES_LIMIT`].
 const UNCLAIMED_LIMIT: usize = 1 << 17;
+
+/// Milliseconds for which a change waits for a slow disk.
+const SAVE_WAIT_MS: u32 = 2_000;
 
 /// All libraries, as of one version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +90,10 @@ pub struct Shelf {
     now: ArcSwap<Libraries>,
     /// Where they are kept.
     file: OnceLock<PathBuf>,
+    /// The last version that was written to the file, or failed to be.
+    saved: Mutex<(u64, u64)>,
+    /// Signals a new version.
+    renewed: Condvar,
     /// Hashes of the names of libraries that have changed since [`Shelf::claim`] last named them.
     unclaimed: Mutex<BTreeSet<u64>>,
 }
@@ -96,6 +107,7 @@ impl Shelf {
     /// Keeps them in this file from now on.
     pub fn keep_in(&self, file: PathBuf) {
         self.file.get_or_init(|| file);
+        *lock(&self.saved) = self.load().version;
     }
 
     /// Where they are kept.
@@ -117,8 +129,29 @@ impl Shelf {
             }
             unclaimed.insert(xxh3_64(name.as_bytes()));
         }
+        let _saved = lock(&self.saved);
         self.now.store(Arc::clone(libraries));
+        self.renewed.notify_one();
         true
+    }
+
+    /// Blocks until the libraries are newer than the file, and passes them to `save`.
+    pub fn save_next(&self, save: impl FnOnce(&Libraries)) {
+        let mut saved = lock(&self.saved);
+        while *saved == self.load().version {
+            saved = self.renewed.wait(&self.saved, saved, None);
+        }
+        drop(saved);
+        let libraries = self.load();
+        save(&libraries);
+        *lock(&self.saved) = libraries.version;
+    }
+
+    /// Blocks until this version has passed [`Self::save_next`], but not for much longer than [`SAVE_WAIT_MS`].
+    pub fn wait_until_saved(&self, version: (u64, u64)) {
+        for _ in (0..SAVE_WAIT_MS).take_while(|_| *lock(&self.saved) < version) {
+            blocking::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Claims the last change of a library for a request to this node's cluster port. Returns whether it was unclaimed:

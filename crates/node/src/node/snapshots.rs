@@ -43,6 +43,8 @@ pub struct Snapshots {
     pub is_closed: Mutex<bool>,
     /// For each shard, the newest position in the snapshots that were completed since the start.
     positions: Mutex<BTreeMap<ShardId, Position>>,
+    /// For each shard, the last section that was verified. The lock is held during a verification.
+    pub verified: Mutex<BTreeMap<ShardId, Verified>>,
     /// Shards that are to be loaded.
     pub loads: Loads,
 }
@@ -78,6 +80,8 @@ pub struct Figures {
     pub since: Option<u64>,
     /// Changes of each shard when that save began, and when the last good one did.
     changes: [Vec<u64>; 2],
+    /// The number of flushes at the same two times.
+    flushes: [u64; 2],
 }
 
 /// What a node writes for one snapshot.
@@ -217,11 +221,12 @@ impl Snapshots {
         lock(&self.figures).since = None;
     }
 
-    /// Notes that a save has begun, and how often each shard had changed by then.
-    pub fn note_begun(&self, now: u64, changes: Vec<u64>) {
+    /// Notes that a save has begun, and the changes of each shard and the flushes up to then.
+    pub fn note_begun(&self, now: u64, changes: Vec<u64>, flushes: u64) {
         let mut figures = lock(&self.figures);
         figures.since = Some(now);
         figures.changes[0] = changes;
+        figures.flushes[0] = flushes;
     }
 
     /// Notes what came of a save. `wall` is the time in Unix milliseconds.
@@ -234,11 +239,17 @@ impl Snapshots {
             figures.saves += 1;
             figures.saved_at = Some(wall);
             figures.changes.swap(0, 1);
+            figures.flushes[1] = figures.flushes[0];
         }
     }
 }
 
 impl Figures {
+    /// The number of flushes that the last good save has covered.
+    pub fn saved_flushes(&self) -> u64 {
+        self.flushes[1]
+    }
+
     /// How many changes were made since the last save that ended well, by how often each shard has changed.
     pub fn changes_since(&self, changes: &[u64]) -> u64 {
         let saved = self.changes[1].iter().copied().chain(std::iter::repeat(0));
@@ -253,6 +264,17 @@ pub struct Saved {
     pub file: PathBuf,
     /// Where the shard is in it.
     pub section: Section,
+}
+
+/// The result of comparing a section with its checksum.
+#[derive(Debug)]
+pub struct Verified {
+    /// The file.
+    pub file: PathBuf,
+    /// The epoch in which the shard was to be loaded.
+    pub epoch: Epoch,
+    /// Whether the checksum is right.
+    pub is_sound: bool,
 }
 
 /// A shard that is lent to a loader.
@@ -376,11 +398,11 @@ mod tests {
         let snapshots = Snapshots::default();
         let since = |changes: &[u64]| snapshots.figures().changes_since(changes);
         assert_eq!(since(&[5, 2]), 7);
-        snapshots.note_begun(0, vec![5, 2]);
+        snapshots.note_begun(0, vec![5, 2], 0);
         snapshots.note_ended(0, 0, Err("the disk is full".into()));
         assert!(snapshots.has_failed());
         assert_eq!(since(&[6, 2]), 8);
-        snapshots.note_begun(0, vec![6, 2]);
+        snapshots.note_begun(0, vec![6, 2], 0);
         // A shard that another node serves by now has no changes here.
         snapshots.note_ended(0, 0, Ok(()));
         assert_eq!((since(&[6, 3]), since(&[0, 3])), (1, 1));

@@ -4,19 +4,22 @@
 //! and has older snapshots removed only when all nodes have the manifest. So at any time there is a complete one.
 
 use std::{
-    collections::BTreeSet,
-    fs::{self, File},
-    io,
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
     path::Path,
 };
 
-use ringfort_cluster::{Epoch, ShardId};
+use ringfort_cluster::{Epoch, ShardId, codec, host};
 
-use super::{Kept, saving::is_whole};
+use super::{Kept, Report, saving::is_whole};
 use crate::{
     dump::manifest::{self, Manifest},
     env::{files, random},
-    node::{Node, snapshots::Saved},
+    node::{
+        Node,
+        snapshots::{Saved, Verified},
+    },
+    runtime::lock::try_lock,
 };
 
 /// The name of the next snapshot: the time, then digits that are not repeated. It is greater than that of every snapshot
@@ -114,7 +117,17 @@ pub(super) fn remove(node: &Node, id: &str) {
 }
 
 /// Notes that these shards are to be loaded from a snapshot when this node becomes their primary.
-pub(super) fn plan(node: &Node, id: &str, shards: &[(ShardId, Epoch)]) -> Result<(), String> {
+///
+/// It verifies their sections first, since a shard that has a primary can no longer start from another copy. That may take longer
+/// than the controller waits, so the results are kept for its next request.
+pub(super) fn plan(node: &Node, id: &str, shards: &[(ShardId, Epoch)]) -> Result<Report, String> {
+    // A controller of an earlier format would ask for a damaged section for ever.
+    let verifies = node.topology.load().supports(codec::RETENTION);
+    let mut verified = try_lock(&node.snapshots.verified).filter(|_| verifies);
+    if verifies && verified.is_none() {
+        return Ok(Report::Verifying);
+    }
+    let (mut sound, mut damaged) = (Vec::new(), Vec::new());
     let kept = list(node).into_iter().find(|kept| kept.manifest.id == id);
     let Kept { manifest, files } = kept.ok_or("this node does not have the snapshot")?;
     let directory = node.snapshots.directory().join(id);
@@ -122,9 +135,29 @@ pub(super) fn plan(node: &Node, id: &str, shards: &[(ShardId, Epoch)]) -> Result
         let found = manifest.find(shard.0).filter(|(file, _)| files.contains(&file.name));
         let (file, section) = found.ok_or_else(|| format!("this node has no file with shard {shard}"))?;
         let saved = Saved { file: directory.join(&file.name), section: section.clone() };
-        node.snapshots.loads.plan(*shard, *epoch, saved);
+        match verified.as_mut().is_none_or(|verified| verify(verified, *shard, *epoch, &saved)) {
+            true => sound.push((*shard, *epoch, saved)),
+            false => damaged.push(*shard),
+        }
     }
-    Ok(())
+    if !damaged.is_empty() {
+        return Ok(Report::Damaged(damaged));
+    }
+    sound.into_iter().for_each(|(shard, epoch, saved)| node.snapshots.loads.plan(shard, epoch, saved));
+    Ok(Report::Done)
+}
+
+/// Whether a section matches its checksum.
+fn verify(known: &mut BTreeMap<ShardId, Verified>, shard: ShardId, epoch: Epoch, saved: &Saved) -> bool {
+    let Saved { file, section } = saved;
+    if let Some(known) = known.get(&shard).filter(|known| known.epoch == epoch && known.file == *file) {
+        return known.is_sound;
+    }
+    let result = section.verify(file).inspect_err(|error| {
+        tracing::error!(%shard, file = %file.display(), offset = section.offset, %error, "a snapshot is damaged");
+    });
+    known.insert(shard, Verified { file: file.clone(), epoch, is_sound: result.is_ok() });
+    result.is_ok()
 }
 
 /// Makes a directory, and those above it that are missing. Their names are on disk when this returns.
@@ -136,11 +169,6 @@ pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
     create_directory(above)?;
     match fs::create_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => sync(above),
+        _ => host::sync_directory(above),
     }
-}
-
-/// Has the names in a directory written to the disk.
-pub(super) fn sync(directory: &Path) -> io::Result<()> {
-    ringfort_cluster::host::sync_all(&File::open(directory)?)
 }

@@ -113,6 +113,12 @@ pub enum Report {
     Kept(Vec<Kept>),
     /// The [encoded](encode) answer to [`Order::Versioned`].
     Versioned(Vec<u8>),
+    /// In place of [`Report::Changes`]: one of the changes was a flush. Since format 9.
+    Flushed(u64),
+    /// The node still verifies the sections of an earlier [`Order::Load`]. Since format 9.
+    Verifying,
+    /// The node will load nothing, because the sections of these shards are damaged. Since format 9.
+    Damaged(Vec<ShardId>),
 }
 
 /// Encodes an order or a report in format 6, which has the log positions of sections.
@@ -152,11 +158,16 @@ pub fn answer(node: &Arc<Node>, order: Order) -> Report {
             Report::Done
         }
         Order::Changes => {
-            let changes = changes(node, Of::Served);
-            Report::Changes(node.snapshots.figures().changes_since(&changes))
+            let figures = node.snapshots.figures();
+            let changes = figures.changes_since(&changes(node, Of::Served));
+            let has_flushed = node.store.feed.flushes() > figures.saved_flushes();
+            match has_flushed && node.topology.load().supports(codec::RETENTION) {
+                true => Report::Flushed(changes),
+                false => Report::Changes(changes),
+            }
         }
         Order::List => Report::Kept(kept::list(node)),
-        Order::Load { id, shards } => done(kept::plan(node, &id, &shards)),
+        Order::Load { id, shards } => kept::plan(node, &id, &shards).unwrap_or_else(Report::Failed),
         Order::Versioned(bytes) => match codec::decode(&bytes) {
             Ok(Order::Versioned(_)) => Report::Failed("a versioned order contains another one".into()),
             Ok(order) => Report::Versioned(encode(&answer(node, order))),

@@ -147,7 +147,7 @@ fn begin(
     let (work, more) = Default::default();
     let part = Arc::new(Part { id: id.into(), by: node.member(), is_last, work, more });
     lock(&part.work).asked = now;
-    node.snapshots.note_begun(now, changes(node, Of::All));
+    node.snapshots.note_begun(now, changes(node, Of::All), node.store.feed.flushes());
     node.snapshots.set_part(Some(Arc::clone(&part)));
     let (node, writes) = (Arc::clone(node), Arc::clone(&part));
     tasks::thread("save", move || {
@@ -201,7 +201,7 @@ fn write(node: &Node, part: &Part) -> Result<SavedFile, String> {
         out.set_len(bytes)?;
         host::sync_all(&out)?;
         fs::rename(&unfinished, &file)?;
-        kept::sync(&directory)?;
+        host::sync_directory(&directory)?;
         Ok(SavedFile { node: node.id.to_string(), name, bytes, sections })
     })();
     written.map_err(|error: io::Error| {

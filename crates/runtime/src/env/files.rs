@@ -60,7 +60,7 @@ fn utf8_or_latin1(bytes: &[u8]) -> String {
 /// Replaces the content of a file: after a crash there is either the old file or the new one, complete. Waits for the
 /// disk. The new file may be read by those who could read the old one, and by nobody else while it is written: it may
 /// hold passwords.
-pub fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub fn replace(path: &Path, content: &(impl AsRef<[u8]> + ?Sized)) -> io::Result<()> {
     // If the path is a symbolic link, the link stays and its target is replaced.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let mut name = path.file_name().unwrap_or_default().to_owned();
@@ -68,32 +68,22 @@ pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let new = path.with_file_name(name);
     let written = (|| {
         let mut file = create_private(&new)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content.as_ref())?;
         if let Ok(old) = fs::metadata(&path) {
             let permissions = hand_over(&file, &old);
             file.set_permissions(permissions)?;
         }
         host::sync_all(&file)?;
         fs::rename(&new, &path)?;
-        match path.parent() {
-            Some(directory) if !directory.as_os_str().is_empty() => host::sync_all(&File::open(directory)?),
-            _ => host::sync_all(&File::open(".")?),
-        }
+        host::sync_directory(
+            path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")),
+        )
     })();
     if written.is_err() {
         // The unfinished file is of no use. If it cannot be removed, the first error still is the one that matters.
         let _ = fs::remove_file(&new);
     }
     written
-}
-
-/// Replaces the content of a file, without waiting for the disk. If the process ends meanwhile, there is either the old
-/// file or the new one, complete.
-pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = create_private(&new)?;
-    file.write_all(bytes)?;
-    fs::rename(&new, path)
 }
 
 /// Creates a file that only this user can read. Replaces one that an earlier attempt has left.

@@ -537,6 +537,11 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
             Ok(())
         })?;
     }
+    let saved = Arc::clone(&node);
+    tasks::thread("functions", move || {
+        functions::keep_saved(&saved.libraries);
+        Ok(())
+    })?;
     let fragmented = Arc::clone(&node);
     tasks::thread("defrag", move || {
         crate::node::defrag::run(&fragmented);

@@ -14,6 +14,7 @@ mod messages;
 mod names;
 mod order;
 mod outages;
+mod power;
 mod read_leases;
 mod repairs;
 mod replacement;

@@ -7,7 +7,7 @@ use std::{
     cmp::Reverse,
     collections::BTreeMap,
     fs::File,
-    io::{self, BufReader, Read, Seek, SeekFrom},
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom},
     path::Path,
 };
 
@@ -188,15 +188,25 @@ impl Manifest {
 }
 
 impl Section {
+    fn bytes(&self, file: &Path) -> io::Result<impl BufRead + use<>> {
+        let mut source = File::open(file)?;
+        source.seek(SeekFrom::Start(self.offset))?;
+        Ok(BufReader::new(source).take(self.length))
+    }
+
+    /// Compares the bytes in the file with the checksum, without parsing them.
+    pub fn verify(&self, file: &Path) -> io::Result<()> {
+        match u64::from_str_radix(&self.checksum, 16) == Ok(rdb::section_checksum(self.bytes(file)?)?) {
+            true => Ok(()),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, "wrong checksum")),
+        }
+    }
+
     /// Reads this shard from its file.
     pub fn open(&self, file: &Path) -> Result<Reader<impl Read + use<>>, String> {
-        let bytes = || {
-            let mut source = File::open(file)?;
-            source.seek(SeekFrom::Start(self.offset))?;
-            Ok::<_, io::Error>(BufReader::new(source).take(self.length))
-        };
         let checksum = u64::from_str_radix(&self.checksum, 16).map_err(|error| error.to_string())?;
-        rdb::section(bytes().map_err(|error| error.to_string())?, checksum).map_err(|error| error.to_string())
+        rdb::section(self.bytes(file).map_err(|error| error.to_string())?, checksum)
+            .map_err(|error| error.to_string())
     }
 }
 

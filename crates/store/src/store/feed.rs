@@ -4,7 +4,7 @@
 //! A shard notes them, as long as somebody wants to be told. Whoever has run a command takes the notes before the shard
 //! is unlocked.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use ringfort_cluster::{Epoch, Offset};
 
@@ -24,9 +24,20 @@ const MISSES_LIMIT: usize = NOTES_LIMIT / 2;
 pub struct Feed {
     changes: AtomicBool,
     misses: AtomicBool,
+    flushes: AtomicU64,
 }
 
 impl Feed {
+    /// Counts the flush of a shard, even of an empty one: a snapshot may still have keys of it.
+    pub(super) fn count_flush(&self) {
+        self.flushes.fetch_add(1, Relaxed);
+    }
+
+    /// How often shards were flushed since the start.
+    pub fn flushes(&self) -> u64 {
+        self.flushes.load(Relaxed)
+    }
+
     /// Says whether anybody wants to be told of changes.
     pub fn want(&self, wanted: bool) {
         set(&self.changes, wanted);

@@ -580,6 +580,7 @@ impl Shard {
     /// Returns whether there were any keys.
     pub fn flush(&mut self, db: Option<u8>) -> bool {
         debug_assert!(self.core.undo.is_none(), "a flush cannot be undone");
+        self.core.feed.count_flush();
         if db.map_or_else(|| self.is_empty(), |db| self.len(db) == 0) {
             return false;
         }

@@ -123,6 +123,9 @@ async fn commit_change(
             if is_cluster_port {
                 steps.with(move |router, _| change.claim(&router.node.libraries)).await;
             }
+            if steps.with(|router, _| router.node.libraries.file().is_some()).await {
+                steps.on_worker(move |router| router.node.libraries.wait_until_saved(version)).await;
+            }
             return Ok(name);
         }
         // Another change came first, or shard 0 has started to move.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{World, clock::Oscillator, coroutine, process, with};
+use super::{World, clock::Oscillator, coroutine, disk::Volume, process, with};
 
 /// The index of a machine.
 pub type MachineId = usize;
@@ -49,6 +49,7 @@ pub struct Condition {
 pub(super) struct Machine {
     pub(super) condition: Condition,
     pub(super) oscillator: Oscillator,
+    pub(super) volume: Option<Volume>,
     /// Whether it has lost power, and so neither sends nor receives.
     pub(super) is_off: bool,
     /// The machines to whose addresses its name resolves.
@@ -61,7 +62,13 @@ pub fn add() -> MachineId {
         assert!(world.machines.len() < CLIENT, "too many machines");
         let oscillator = Oscillator::new(&mut world.random);
         let records = vec![world.machines.len()];
-        world.machines.push(Machine { condition: Condition::default(), oscillator, is_off: false, records });
+        world.machines.push(Machine {
+            condition: Condition::default(),
+            oscillator,
+            volume: None,
+            is_off: false,
+            records,
+        });
         world.machines.len() - 1
     })
 }

@@ -8,6 +8,7 @@
 
 pub mod clock;
 pub mod coroutine;
+pub mod disk;
 pub mod links;
 pub mod machine;
 pub mod process;
@@ -17,8 +18,11 @@ pub mod udp;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    fs::File,
     future::poll_fn,
     io,
+    ops::Range,
+    path::Path,
     pin::pin,
     task::{Poll, Waker},
     time::Duration,
@@ -216,8 +220,16 @@ impl Simulator for Seams {
         random(|random| random.u64(..))
     }
 
-    fn sync(&self, allocates: bool) -> io::Result<()> {
-        machine::sync_disk(allocates)
+    fn sync(&self, file: &File, allocates: bool) -> io::Result<()> {
+        disk::sync(file, allocates)
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        disk::sync_directory(path)
+    }
+
+    fn before_write(&self, file: &File, range: Range<u64>) -> io::Result<()> {
+        disk::before_write(file, range)
     }
 
     fn park(&self) {

@@ -32,13 +32,26 @@ pub use self::{
     writer::{Extent, Mark, Writer},
 };
 
-use std::io::{Cursor, Read};
+use std::io::{self, BufRead, Cursor, Read};
 
 /// The fact that has the next key's value with the deadlines of its fields, in the form of Valkey 9.
 const DATED_HASH: &[u8] = b"ringfort-dated-hash";
 
 /// Length of the header: the name of the format and its version in digits.
 const HEADER: usize = 9;
+
+/// Computes the checksum of a section's [`Extent`] from its bytes.
+pub fn section_checksum(mut bytes: impl BufRead) -> io::Result<u64> {
+    let mut digest = super::CHECKSUM.digest();
+    digest.update(&writer::header());
+    while let part @ [_, ..] = bytes.fill_buf()? {
+        let len = part.len();
+        digest.update(part);
+        bytes.consume(len);
+    }
+    digest.update(&[marks::END]);
+    Ok(digest.finalize())
+}
 
 /// Reads a section of a file, whose `bytes` these are, as a file of its own. The checksum is that of its [`Extent`].
 pub fn section<R: Read>(bytes: R, checksum: u64) -> Result<Reader<impl Read>, Error> {
