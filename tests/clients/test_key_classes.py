@@ -1,5 +1,6 @@
 """Key classes: kept keys survive a full cache, and a class stays within its share."""
 
+import concurrent.futures
 import json
 import shlex
 import signal
@@ -7,7 +8,7 @@ import subprocess
 
 import pytest
 
-from caches import MIB, Shape, cache, fill, limits_hold, present
+from caches import MIB, Shape, cache, fill, limits_hold, present, run
 from console import request
 from nodes import CLUSTER_DOOR, PATIENCE, Connection
 
@@ -88,6 +89,35 @@ def test_a_class_that_floods_stays_within_its_share(cluster, prefix, size, holde
     shares = [classes(node)["shop"]["bytes"] / (0.3 * 16 * MIB) for node in cluster.nodes]
     assert sorted(shares)[-holders:] == pytest.approx([1] * holders, abs=0.05)
     assert present(node, "page:", range(8_000)) == 8_000
+
+
+def in_parallel(cluster, clients, commands):
+    """Runs the commands of each client's number, one at a time. Returns the errors."""
+
+    def work(number):
+        with cluster.nodes[number % 3].connect(timeout=PATIENCE) as client:
+            return [error for command in commands(number) for error in run(client, [command])]
+
+    with concurrent.futures.ThreadPoolExecutor(clients) as pool:
+        return {error for errors in pool.map(work, range(clients)) for error in errors}
+
+
+def test_many_scripts_write_to_a_small_cache_beside_kept_keys(cluster):
+    script = "for _, key in ipairs(KEYS) do redis.call('set', key, ARGV[1]) end"
+
+    def commands(number):
+        return (("EVAL", script, 2, f"a:{number}:{n}", f"b:{number}:{n}", "v" * 5_000) for n in range(40))
+
+    assert fill(cluster.nodes[0], "rq:", 15_000) == []
+    assert in_parallel(cluster, 90, commands) == set()
+    assert present(cluster.nodes[0], "rq:", range(15_000)) == 15_000
+
+
+def test_long_scripts_that_queue_for_a_worker_wait_for_eviction():
+    script = "for i = 1, 100 do redis.call('rpush', KEYS[1], ARGV[1]) end for i = 1, 1e5 do end"
+    # Four scripts run at a time on each node.
+    with cache([Shape(16)] * 3) as cluster, limits_hold(cluster, value_size=4 * MIB):
+        assert in_parallel(cluster, 240, lambda number: [("EVAL", script, 1, number, "v" * 10_000)] * 2) == set()
 
 
 def test_a_new_share_shrinks_a_class_without_any_write(cluster):

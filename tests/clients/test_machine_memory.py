@@ -203,6 +203,8 @@ def test_a_backup_neither_evicts_nor_exhausts_the_group(group, megabytes, fits):
 
 # Each would hold 400 MB or more, with a value of 100 KB in ARGV[1].
 GREEDY_SCRIPTS = [
+    "for i = 1, 4000 do redis.call('append', KEYS[1], ARGV[1]) end",
+    "local t = {} for i = 1, 4000 do t[i] = KEYS[1] end redis.call('set', t[1], ARGV[1]) redis.call('mget', unpack(t))",
     "for i = 1, 4000 do redis.call('publish', 'room', ARGV[1]) end",
     "for i = 1, 4000 do redis.call('rpush', KEYS[1], ARGV[1]) end",
     "for i = 1, 4000 do redis.call('set', KEYS[1] .. i, ARGV[1]) end",

@@ -42,7 +42,9 @@ impl Compiled {
 
     /// Keeps `most` scripts for a state that may use `memory_limit` bytes.
     pub(super) fn new(most: NonZeroUsize, memory_limit: usize) -> Self {
-        Self { scripts: LruCache::with_hasher(most, FxBuildHasher), bytes: 0, memory_limit }
+        let mut scripts = LruCache::unbounded_with_hasher(FxBuildHasher);
+        scripts.resize(most);
+        Self { scripts, bytes: 0, memory_limit }
     }
 
     /// A script and its flags, compiled if need be. The error is the text of the error reply.

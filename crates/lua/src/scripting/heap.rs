@@ -7,7 +7,7 @@ use std::{
 };
 
 /// A state publishes its size when that has changed by this many bytes.
-const STEP: usize = 256 << 10;
+const STEP: usize = 64 << 10;
 
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
 

@@ -16,8 +16,9 @@ use super::{
 const CHECK_EVERY: u32 = 10_000;
 
 /// Bytes that are in use without a purpose of their own. Lua collects garbage when the memory in use has doubled;
-/// without these bytes that would be after every few hundred small scripts.
-const BALLAST: usize = 1 << 20;
+/// without these bytes that would be after every few hundred small scripts. With its header, the string fills a size class
+/// of the allocator.
+const BALLAST: usize = (1 << 20) - 64;
 
 /// A run ends with a collection if the state has grown by this many bytes, and doubled, since the last such collection.
 const GARBAGE: usize = 4 << 20;
@@ -73,6 +74,7 @@ impl LuaState {
         let memory_limit = settings.memory;
         let crowded = memory_limit / 2;
         let (shown, live) = (Cell::default(), Cell::new(lua.used_memory()));
+        share.set(lua.used_memory());
         lua.set_memory_limit(memory_limit)?;
         Ok(Self {
             lua,

@@ -65,7 +65,9 @@ impl Allowance {
         let controller = Room::tightest(&pools.read(), Usage::default()).map(Controller::new);
         Self {
             enforced: AtomicU64::new(controller.map_or(0, |controller| controller.enforced())),
-            one_buffer: AtomicUsize::new(usize::MAX),
+            one_buffer: AtomicUsize::new(
+                controller.map_or(usize::MAX, |controller| one_buffer(&controller, 0)),
+            ),
             headroom: AtomicU64::new(controller.map_or(u64::MAX, |controller| controller.headroom())),
             published: Mutex::new(controller),
             state: Mutex::new(State { pools, controller, read_at: 0, unread: 0, logged: Logged::Nothing }),
@@ -78,8 +80,7 @@ impl Allowance {
         if let Some(controller) = state.step(Usage { used, buffered, unused: allocator::unused() }) {
             self.enforced.store(controller.enforced(), Relaxed);
             *lock(&self.published) = Some(controller);
-            let half = usize::try_from(controller.for_clients(maxmemory) / 2).unwrap_or(usize::MAX);
-            self.one_buffer.store(half, Relaxed);
+            self.one_buffer.store(one_buffer(&controller, maxmemory), Relaxed);
             self.headroom.store(controller.headroom(), Relaxed);
             state.log(&controller, used, maxmemory);
         }
@@ -130,12 +131,17 @@ impl Allowance {
 
     /// [`Allowance::headroom`] by a new reading, which takes about a tenth of a millisecond.
     pub fn measure_headroom(&self) -> usize {
+        allocator::trim();
         let usage = Usage { unused: allocator::unused(), ..Usage::default() };
         if let Some(room) = Room::tightest(&lock(&self.state).pools.read(), usage) {
             self.headroom.store(room.headroom(), Relaxed);
         }
         self.headroom()
     }
+}
+
+fn one_buffer(controller: &Controller, maxmemory: u64) -> usize {
+    usize::try_from(controller.for_clients(maxmemory) / 2).unwrap_or(usize::MAX)
 }
 
 /// A limit without the fragmentation that exceeds 4 % of it, or 4 MiB. At least half of it is left, since keys that stay

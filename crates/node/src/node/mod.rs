@@ -166,7 +166,8 @@ impl Node {
 
     /// Bytes that do not count for the memory limit, since clients cause them: connections, buffers and Lua.
     pub fn memory_for_clients(&self) -> u64 {
-        self.clients.connection_bytes() + self.clients.buffered() + crate::scripting::heap_bytes()
+        // The allocator rounds the sizes that Lua asks for up by about an eighth.
+        self.clients.connection_bytes() + self.clients.buffered() + crate::scripting::heap_bytes() / 8 * 9
     }
 
     /// Acts on the present use of memory, and on changed settings: see [`pressure::Pressure::review`].

@@ -75,6 +75,8 @@ struct State {
     published: Standing,
     /// Since when the node has been over its limit without any offer.
     unrelieved_since: Option<u64>,
+    /// When it was last over its limit with something to evict.
+    relieved_at: Option<u64>,
     dice: Dice,
 }
 
@@ -183,19 +185,25 @@ impl State {
         }
         if gauge.excess() == 0 || self.has_remote_offers() || store.has_evictable(volatile) {
             self.unrelieved_since = None;
+            self.relieved_at = (gauge.excess() > 0).then_some(now).or(self.relieved_at);
             return false;
         }
         let since = *self.unrelieved_since.get_or_insert(now);
         // A node without many kept keys is over a usual limit only for a moment, by the buffers of large values.
         let is_passing = !volatile && gauge.limit >= USUAL_LIMIT && (store.used() as u64) < gauge.limit / 2;
-        !(is_passing || store.has_evictable_copies(volatile)) || now.saturating_sub(since) >= RELIEF_WAIT_NS
+        // A burst of writes can displace all of a small cache beside kept keys, and its buffers outlast the evicted keys.
+        let is_displaced = self.relieved_at.is_some_and(|at| now.saturating_sub(at) < RELIEF_WAIT_NS)
+            && !store.classes.ledger().rule().kept().is_empty();
+        !(is_passing || is_displaced || store.has_evictable_copies(volatile))
+            || now.saturating_sub(since) >= RELIEF_WAIT_NS
     }
 }
 
 impl Default for Pressure {
     fn default() -> Self {
-        let (primaries, own, own_at, published, unrelieved_since) = Default::default();
-        let state = State { primaries, own, own_at, published, unrelieved_since, dice: Dice::new(0) };
+        let (primaries, own, own_at, published, unrelieved_since, relieved_at) = Default::default();
+        let state =
+            State { primaries, own, own_at, published, unrelieved_since, relieved_at, dice: Dice::new(0) };
         Self { state: Mutex::new(state), assigned: AtomicU64::new(0), work: Notify::new() }
     }
 }

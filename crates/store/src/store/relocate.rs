@@ -11,7 +11,7 @@ use super::{objects::stream::StreamId, shard::Shard, value::Object};
 /// Larger allocations have pages of their own, which are released when they are freed.
 const LARGEST_IN_SLAB: usize = 14 << 10;
 
-/// B-trees can only move as a whole. Larger ones stay, so that steps are short.
+/// An index that moves as a whole may have this many bytes. Larger ones stay, so that steps are short.
 const CLONE_LIMIT: usize = 1 << 20;
 
 /// Where the relocation of a shard continues. If the shard changes meanwhile, some allocations may be left out.
@@ -89,9 +89,10 @@ pub(super) fn boxed<T>(value: &mut Box<T>, placeholder: T) {
     *value = moved;
 }
 
-/// Relocates a value whose clone allocates about this many bytes.
-pub(super) fn by_cloning<T: Clone>(value: &mut T, bytes: usize) {
+/// Relocates a value whose clone allocates about this many bytes. Returns whether it was small enough.
+pub(super) fn by_cloning<T: Clone>(value: &mut T, bytes: usize) -> bool {
     if bytes <= CLONE_LIMIT {
         *value = value.clone();
     }
+    bytes <= CLONE_LIMIT
 }

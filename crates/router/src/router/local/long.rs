@@ -3,7 +3,7 @@
 //! A task of the event loop sends such a request to a worker, which [borrows its shards](super::lend). The task retries while
 //! the shards are unavailable, and passes the changes on to replication and to blocked clients.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use ringfort_cluster::ShardId;
 use ringfort_protocol::Args;
@@ -11,14 +11,15 @@ use ringfort_protocol::Args;
 use super::lend::{RunInputs, RunResult, is_script, transaction_of};
 use crate::{
     commands::{
-        Command, Run,
+        Command, Flags, Run,
         long::LONG_BYTES,
         transactions::{message::Message, request::Call},
     },
+    env::blocking,
     router::{
         LogPositions, OwnedRequest, PendingId, Place, Request, Router,
         blocking::Ready,
-        execution::{AbortReason, Executed, Guards, Notice, TOO_LATE},
+        execution::{AbortReason, Executed, Guards, Notice, Room, TOO_LATE},
         routing::{Answer, Steps, Successors},
         scripts::{Behavior, INLINE_TIME, Seat},
         transactions::{run_command, run_command_with_locks, run_multi},
@@ -29,6 +30,9 @@ use crate::{
 /// A worker cannot queue for a key lock, so it may never get a busy key. After this many conflicts the request takes key
 /// locks itself.
 const CONFLICTS: usize = 3;
+
+/// Milliseconds for which a script with a seat waits for eviction.
+const ROOM_WAIT_MS: usize = 1_000;
 
 impl Router {
     /// Whether a command takes too long for an event loop, judged by the size of its values. Locks their shards briefly.
@@ -111,6 +115,9 @@ async fn drive(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
             },
             false => None,
         };
+        if has_scripts && !request.command.flags.has(Flags::READONLY) {
+            wait_for_room(&steps, &request).await;
+        }
         let (owned, extra) = (Arc::clone(&request), more.clone());
         let ids = steps.with(move |router, _| router.needed_with(&owned.as_request(), &extra)).await;
         let (owned, lent, worker_permit) = (Arc::clone(&request), ids.clone(), permit.clone());
@@ -173,6 +180,23 @@ async fn drive(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
                 };
             }
         }
+    }
+}
+
+/// Waits until eviction has caught up with the scripts that ran since this one was admitted.
+async fn wait_for_room(steps: &Steps, request: &Arc<OwnedRequest>) {
+    for _ in 0..ROOM_WAIT_MS {
+        let owned = Arc::clone(request);
+        let make_room = move |router: &mut Router, _| {
+            let room = router.make_room(&router.keys(owned.command, owned.args.as_args()));
+            router.pass_changes_on();
+            room
+        };
+        if steps.with(make_room).await != Room::Later {
+            return;
+        }
+        // The seat has reserved a worker.
+        steps.on_worker(|_| blocking::sleep(Duration::from_millis(1))).await;
     }
 }
 

@@ -45,7 +45,10 @@ pub(super) struct Behaviors {
 
 impl Default for Behaviors {
     fn default() -> Self {
-        Self { all: LruCache::new(BEHAVIORS_LIMIT), last: None }
+        let mut all = LruCache::unbounded();
+        // Unlike `LruCache::new`, this reserves no memory.
+        all.resize(BEHAVIORS_LIMIT);
+        Self { all, last: None }
     }
 }
 

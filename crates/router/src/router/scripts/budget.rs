@@ -1,6 +1,6 @@
 //! Bounds the memory that a running script holds, by what the machine or the control group has free.
 //!
-//! A script may hold as much as is still free, because its commit can copy all of it once. Concurrent scripts reduce the free
+//! A script may hold nearly as much as is still free, because its commit can copy all of it once. Concurrent scripts reduce the free
 //! memory for each other, so they need no shared account. Lua can allocate much between two checks, so each run also has a
 //! fixed limit for its Lua state.
 
@@ -45,7 +45,8 @@ impl Budget {
 
     #[cold]
     fn extend(&mut self, node: &Node, held: usize) -> Result<(), CommandError> {
-        let left = node.memory.allowance().measure_headroom().checked_sub(held).ok_or(EXCEEDED)?;
+        // A string that grows is copied into a larger allocation.
+        let left = node.memory.allowance().measure_headroom().checked_sub(held + held / 4).ok_or(EXCEEDED)?;
         self.granted = held + (left / STEPS).max(LEAST_STEP);
         Ok(())
     }

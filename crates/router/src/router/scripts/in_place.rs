@@ -131,10 +131,10 @@ impl InPlace<'_, '_> {
         Err(Interrupted)
     }
 
-    /// Aborts the attempt if it holds more memory than the node can spare.
-    fn check_budget(&mut self) -> Result<(), Interrupted> {
+    /// Aborts the attempt if it holds more memory than the node can spare, with `upcoming` more bytes.
+    fn check_budget(&mut self, upcoming: usize) -> Result<(), Interrupted> {
         let held = self.router.execution.attempt().map_or(0, |attempt| attempt.held_bytes());
-        let checked = self.budget.check(self.node, held, self.router.deferred.messages.bytes());
+        let checked = self.budget.check(self.node, held + upcoming, self.router.deferred.messages.bytes());
         checked.or_else(|error| self.abort(AbortReason::Refused(error)))
     }
 
@@ -223,12 +223,13 @@ impl Host for InPlace<'_, '_> {
             }
             self.calls.has_written |= call.command.flags.has(Flags::WRITE) && !is_error(&out.bytes);
         }
+        self.check_budget(out.len_since(start))?;
         *reply = out.into_bytes();
-        self.check_budget()
+        Ok(())
     }
 
     fn check(&mut self) -> Result<(), Interrupted> {
-        self.check_budget()?;
+        self.check_budget(0)?;
         let Some(attempt) = self.router.execution.attempt() else { return Ok(()) };
         if let Some(running) = attempt.worker_run() {
             return running.check(self.node).or_else(|error| self.abort(AbortReason::Refused(error)));

@@ -277,6 +277,25 @@ impl Group {
         self.order.iter().flat_map(|order| order.all()).filter_map(|id| Some((id, self.pending(id)?)))
     }
 
+    /// [Relocates](crate::store::relocate) the nodes that hold these pending entries, by removing and adding them.
+    pub(super) fn relocate_pending(&mut self, ids: impl RangeBounds<StreamId>) {
+        let owned = self.pending_in(ids).filter(|(_, pending)| !pending.is_released());
+        let entries: Vec<_> = owned.map(|(id, pending)| (id, *pending)).collect();
+        entries.iter().for_each(|(id, _)| _ = self.acknowledge(*id));
+        for (id, Pending { consumer, time, count }) in entries {
+            self.assign(id, consumer, time, count);
+        }
+    }
+
+    /// Relocates the names of the consumers, which a clone shares.
+    pub(super) fn relocate_names(&mut self) {
+        self.consumers.clear();
+        for (key, consumer) in &mut self.slots {
+            consumer.name = consumer.name[..].into();
+            self.consumers.insert(consumer.shared_name(), ConsumerKey(key as u32));
+        }
+    }
+
     fn order_mut(&mut self) -> &mut ClaimOrder {
         self.order.get_or_insert_with(|| {
             let mut order = Box::<ClaimOrder>::default();

@@ -13,7 +13,7 @@ mod idempotence;
 mod references;
 mod tracked;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound};
 
 use self::group::tree_place;
 pub use self::{
@@ -112,18 +112,24 @@ impl Stream {
         self.blocks.range(from..).map(|(first, block)| (*first, block))
     }
 
-    /// [Relocates](relocate) the first block from an id on, and the indexes with the first of all. Returns where to
-    /// continue.
+    /// [Relocates](relocate) the next block and the next pending entries from an id on, and the indexes in the first step.
+    /// Returns where to continue.
     pub(in crate::store) fn relocate(self: &mut Box<Self>, from: StreamId) -> Option<StreamId> {
+        const PENDING_PER_STEP: usize = 256;
         if from == StreamId::MIN {
             let records = self.idempotence().map_or(0, Idempotence::heap_bytes);
             let groups: usize = self.groups.values().map(Group::heap_bytes).sum();
             let bytes = self.blocks.len() * BLOCK_PLACE + groups + records;
-            relocate::by_cloning(self, bytes);
+            if relocate::by_cloning(self, bytes) {
+                self.groups.values_mut().for_each(Group::relocate_names);
+            }
         }
-        let (first, block) = self.blocks.range_mut(from..).next()?;
-        block.relocate();
-        first.next()
+        let pending = self.groups.values().filter_map(|group| group.pending_in(from..).nth(PENDING_PER_STEP));
+        let until = pending.map(|(id, _)| id).chain(self.blocks_from(from).nth(1).map(|(id, _)| id)).min();
+        let ids = (Bound::Included(from), until.map_or(Bound::Unbounded, Bound::Excluded));
+        self.blocks.range_mut(ids).for_each(|(_, block)| block.relocate());
+        self.groups.values_mut().for_each(|group| group.relocate_pending(ids));
+        until
     }
 
     /// The id of the last entry that is not deleted.
