@@ -130,7 +130,6 @@ impl EventLoop {
 
     async fn measure_forever(self: Rc<Self>) {
         loop {
-            ticks::tick(MEASURE).await;
             let settings = self.node.config.load();
             self.node.store.set_log_budget(self.node.memory.room_for_logs(&self.node.store, &settings));
             self.node.store.trim_logs();
@@ -147,6 +146,7 @@ impl EventLoop {
             self.node.review_memory();
             let is_short = self.node.memory.is_short(&self.node.store, limit);
             self.node.store.set_short(is_short, settings.policy);
+            ticks::tick(MEASURE).await;
         }
     }
 }

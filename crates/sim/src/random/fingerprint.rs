@@ -72,7 +72,9 @@ impl Fingerprint {
     /// The times of consumers are left out: not every change of them is replicated.
     fn add_group(&mut self, name: &[u8], group: &Group) {
         self.add((name, group.last, group.read));
-        group.consumers().for_each(|consumer| self.add((name, consumer.name(), consumer.pending())));
+        group.consumers().for_each(|consumer| {
+            self.add((name, consumer.name(), Vec::from_iter(consumer.pending().keys(..))))
+        });
         for (id, pending) in group.pending_in(..).filter(|(_, pending)| !pending.is_released()) {
             self.add((name, id, group.owner_name(pending), pending.time, pending.count));
         }

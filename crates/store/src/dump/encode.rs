@@ -4,7 +4,9 @@
 //! Large values can be encoded part by part: [`begin`], then [`go_on`] until nothing is left.
 
 use super::{
-    VALKEY_9, VERSION, intset, listpack, seal, stream, types,
+    VALKEY_9, VERSION, intset, listpack, seal,
+    stream::{self, GroupCursor},
+    types,
     wire::{put_len, put_string},
 };
 use crate::store::{
@@ -98,6 +100,8 @@ pub(super) enum Rest {
     Members(Option<(f64, Box<[u8]>)>),
     /// The blocks of a stream from this id on, and what follows them.
     Blocks(StreamId),
+    /// The groups of a stream from this point on.
+    Groups(GroupCursor),
 }
 
 /// Appends a value without its type, and returns the type. Fields that have expired at `now` are left out; `None` if
@@ -179,6 +183,10 @@ pub(super) fn go_on(source: Source<'_>, fields: Fields, rest: Rest, out: &mut Ve
             }
         }
         (Rest::Blocks(from), Value::Big(Object::Stream(value))) => blocks(value, from, out),
+        (Rest::Groups(at), Value::Big(Object::Stream(value))) => {
+            stream::put_groups(out, value, types::STREAM_2, at, out.len() + PART)
+                .map_or(Rest::Nothing, Rest::Groups)
+        }
         _ => Rest::Nothing,
     }
 }
@@ -232,8 +240,8 @@ fn blocks(value: &Stream, from: StreamId, out: &mut Vec<u8>) -> Rest {
         }
         stream::put_block(out, first, block);
     }
-    stream::put_rest(out, value);
-    Rest::Nothing
+    stream::put_counters(out, value);
+    Rest::Groups(GroupCursor::default())
 }
 
 /// Writes a packed set member by member, too: Redis reads sets in a listpack only since 7.2.

@@ -13,7 +13,7 @@ use super::{
     wire::{Reader, put_len, put_string},
 };
 use crate::store::{
-    objects::stream::{Block, Group, Idempotence, Retention, Stream, StreamId},
+    objects::stream::{Block, Consumer, Group, Idempotence, Retention, Stream, StreamId},
     packed::{self, Encoded, Item},
 };
 
@@ -35,7 +35,8 @@ pub(super) fn encode_extended(stream: &Stream) -> Vec<u8> {
     let mut out = vec![types::STREAM_5];
     put_len(&mut out, stream.blocks().len());
     stream.blocks().for_each(|(first, block)| put_block(&mut out, first, block));
-    put_rest_as(&mut out, stream, types::STREAM_5);
+    put_counters(&mut out, stream);
+    put_groups(&mut out, stream, types::STREAM_5, GroupCursor::default(), usize::MAX);
     put_idempotence(&mut out, stream.idempotence().unwrap_or(&Idempotence::new(Retention::DEFAULT)));
     seal(&mut out, REDIS_8_8);
     out
@@ -90,53 +91,113 @@ pub(super) fn put_block(out: &mut Vec<u8>, first: StreamId, block: &Block) {
     listpack::encode(&run, out);
 }
 
-/// Appends what follows the blocks of a stream in the type [`types::STREAM_2`], which does not store when a consumer was
-/// last active.
-pub(super) fn put_rest(out: &mut Vec<u8>, stream: &Stream) {
-    put_rest_as(out, stream, types::STREAM_2);
-}
-
-fn put_rest_as(out: &mut Vec<u8>, stream: &Stream, kind: u8) {
+/// Appends what stands between the blocks and the groups.
+pub(super) fn put_counters(out: &mut Vec<u8>, stream: &Stream) {
     put_number(out, stream.len());
     [stream.last, stream.first(), stream.max_deleted].iter().for_each(|id| put_id(out, *id));
     put_number(out, stream.added.cast_unsigned());
     put_len(out, stream.groups().len());
-    stream.groups().for_each(|(name, group)| put_group(out, name, group, kind));
 }
 
-fn put_group(out: &mut Vec<u8>, name: &[u8], group: &Group, kind: u8) {
-    put_string(out, name);
-    put_id(out, group.last);
-    put_number(out, group.read.unwrap_or(-1).cast_unsigned());
-    put_len(out, group.pending_len());
-    for (id, pending) in group.pending_in(..) {
+/// Where the encoding of a stream's groups continues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct GroupCursor {
+    group: usize,
+    /// `None` within the pending entries of the group itself.
+    consumer: Option<usize>,
+    /// The next pending entry; `None` before the head of the group or the consumer.
+    pending: Option<StreamId>,
+}
+
+/// Appends groups until `out` has about `limit` bytes. Returns where to continue, or `None` at the end.
+pub(super) fn put_groups(
+    out: &mut Vec<u8>,
+    stream: &Stream,
+    kind: u8,
+    mut at: GroupCursor,
+    limit: usize,
+) -> Option<GroupCursor> {
+    for (name, group) in stream.groups().skip(at.group) {
+        if at.consumer.is_none()
+            && let Some(id) = put_group(out, (name, group), kind, at.pending.take(), limit)
+        {
+            return Some(GroupCursor { pending: Some(id), ..at });
+        }
+        for (index, consumer) in group.consumers().enumerate().skip(at.consumer.take().unwrap_or(0)) {
+            if let Some(id) = put_consumer(out, (group, consumer), kind, at.pending.take(), limit) {
+                return Some(GroupCursor { consumer: Some(index), pending: Some(id), ..at });
+            }
+        }
+        if kind == types::STREAM_5 {
+            put_released(out, group);
+        }
+        at.group += 1;
+    }
+    None
+}
+
+/// The number of released entries that are written as those of the consumer with an empty name.
+fn lent(group: &Group, kind: u8) -> usize {
+    if kind == types::STREAM_5 { 0 } else { group.released_len() }
+}
+
+/// Appends a group up to its consumers. Returns the pending entry at which it has reached the `limit`.
+fn put_group(
+    out: &mut Vec<u8>,
+    (name, group): (&[u8], &Group),
+    kind: u8,
+    from: Option<StreamId>,
+    limit: usize,
+) -> Option<StreamId> {
+    if from.is_none() {
+        put_string(out, name);
+        put_id(out, group.last);
+        put_number(out, group.read.unwrap_or(-1).cast_unsigned());
+        put_len(out, group.pending_len());
+    }
+    for (id, pending) in group.pending_in(from.unwrap_or(StreamId::MIN)..) {
+        if out.len() >= limit {
+            return Some(id);
+        }
         out.extend_from_slice(&id.to_be_bytes());
         out.extend_from_slice(&pending.time.to_le_bytes());
         put_number(out, pending.count);
     }
-    // The number of released entries that are written as those of the consumer with an empty name.
-    let lent = if kind == types::STREAM_5 { 0 } else { group.released_len() };
-    let needs_consumer = lent > 0 && group.find(b"").is_none();
+    let needs_consumer = lent(group, kind) > 0 && group.find(b"").is_none();
     put_len(out, group.consumers().len() + usize::from(needs_consumer));
     if needs_consumer {
         put_string(out, b"");
         out.extend_from_slice(&0_u64.to_le_bytes());
         put_released(out, group);
     }
-    for consumer in group.consumers() {
+    None
+}
+
+/// Like [`put_group`], for a consumer. The type [`types::STREAM_2`] does not store when it was last active.
+fn put_consumer(
+    out: &mut Vec<u8>,
+    (group, consumer): (&Group, &Consumer),
+    kind: u8,
+    from: Option<StreamId>,
+    limit: usize,
+) -> Option<StreamId> {
+    let lent = if consumer.name().is_empty() { lent(group, kind) } else { 0 };
+    if from.is_none() {
         put_string(out, consumer.name());
         out.extend_from_slice(&consumer.seen.to_le_bytes());
         if kind == types::STREAM_5 {
             out.extend_from_slice(&consumer.active.unwrap_or(u64::MAX).to_le_bytes());
         }
-        let lent = if consumer.name().is_empty() { lent } else { 0 };
         put_len(out, consumer.pending().len() + lent);
-        let ids = consumer.pending().iter().copied().chain(group.released().take(lent).map(|(id, _)| id));
-        ids.for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
     }
-    if kind == types::STREAM_5 {
-        put_released(out, group);
+    for id in consumer.pending().keys(from.unwrap_or(StreamId::MIN)..) {
+        if out.len() >= limit {
+            return Some(*id);
+        }
+        out.extend_from_slice(&id.to_be_bytes());
     }
+    group.released().take(lent).for_each(|(id, _)| out.extend_from_slice(&id.to_be_bytes()));
+    None
 }
 
 fn put_id(out: &mut Vec<u8>, id: StreamId) {

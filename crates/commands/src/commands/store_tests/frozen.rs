@@ -86,3 +86,22 @@ fn a_new_freeze_ends_the_earlier_one() {
     assert_eq!(shard.read_frozen(&first, |_, _| true), Step::Lost);
     assert_eq!(shard.read_frozen(&second, |_, _| true), Step::More);
 }
+
+#[test]
+fn pending_entries_are_read_in_parts() {
+    let mut bench = Bench::new();
+    (1..=12_000).for_each(|id| drop(bench.run(&format!("xadd stream {id} f v"))));
+    for group in ["a", "b"] {
+        bench.run(&format!("xgroup create stream {group} 0"));
+        for consumer in 0..3 {
+            bench.run(&format!("xreadgroup group {group} {consumer} count 5000 streams stream >"));
+        }
+    }
+    let (expected, mut steps) = (digest(&bench.shard()), 0);
+    let file = save(&mut bench, |bench| {
+        steps += 1;
+        assert_eq!(bench.run(&format!("xack stream b {}", steps * 300)), ":1 ");
+    });
+    assert_eq!(load(&file), expected);
+    assert!(file.len() / steps < 70_000);
+}

@@ -114,7 +114,7 @@ impl Reader<'_> {
         let ids = behind
             .next()
             .into_iter()
-            .flat_map(|start| consumer.map(|consumer| consumer.pending().range(start..)));
+            .flat_map(|start| consumer.map(|consumer| consumer.pending().keys(start..)));
         let (mut again, last) = (Vec::new(), group.last);
         write_name(out, key);
         out.array_of(|out| {

@@ -176,7 +176,7 @@ fn write_consumer(out: &mut Reply, group: &Group, consumer: &Consumer, most: usi
     number(out, "pel-count", consumer.pending().len() as i64);
     out.bulk(b"pending");
     out.array(consumer.pending().len().min(most));
-    for id in consumer.pending().iter().take(most) {
+    for id in consumer.pending().keys(..).take(most) {
         let (time, count) = group.pending(*id).map_or((0, 0), |pending| (pending.time, pending.count));
         out.array(3);
         write_id(out, *id);

@@ -125,7 +125,7 @@ impl<'a> List<'a> {
             }
             Some(None) => out.array(0),
             Some(Some(consumer)) => {
-                let ids = group.consumer(consumer).pending().range(range);
+                let ids = group.consumer(consumer).pending().keys(range);
                 self.write_some(out, group, now, ids.filter_map(|id| Some((*id, group.pending(*id)?))));
             }
         }

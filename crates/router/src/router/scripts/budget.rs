@@ -7,7 +7,7 @@
 use crate::{commands::CommandError, node::Node};
 
 /// A run may always hold this many bytes, so that scripts keep working beside a process that takes all memory.
-const LEAST: usize = 4 << 20;
+pub(super) const LEAST: usize = 4 << 20;
 
 /// The free memory is measured again once a run has used one part in this many of its remaining budget.
 const STEPS: usize = 32;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringfort_cluster::{ShardId, lease::BootTime};
 use ringfort_protocol::{Args, Resp};
 
-use super::{Behavior, Budget, Calls, Site, behavior::ScriptKey, log};
+use super::{Behavior, Budget, Calls, Site, behavior::ScriptKey, budget, log};
 use crate::{
     commands::{
         Flags, Reply, Run,
@@ -133,7 +133,12 @@ impl InPlace<'_, '_> {
 
     /// Aborts the attempt if it holds more memory than the node can spare, with `upcoming` more bytes.
     fn check_budget(&mut self, upcoming: usize) -> Result<(), Interrupted> {
-        let held = self.router.execution.attempt().map_or(0, |attempt| attempt.held_bytes());
+        let Some(attempt) = self.router.execution.attempt() else { return Ok(()) };
+        let held = attempt.held_bytes();
+        // A few commands with large values can occupy the event loop for long between two checks of the time.
+        if held > budget::LEAST && attempt.can_move() {
+            return self.abort(AbortReason::Long);
+        }
         let checked = self.budget.check(self.node, held + upcoming, self.router.deferred.messages.bytes());
         checked.or_else(|error| self.abort(AbortReason::Refused(error)))
     }

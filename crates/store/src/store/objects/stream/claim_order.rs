@@ -1,17 +1,15 @@
 //! The order in which `XREADGROUP CLAIM` takes the pending entries of a group.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use super::{group::tree_place, id::StreamId};
+use super::{group::tree_place, id::StreamId, shared_map::SharedMap};
 
 /// An index of pending entries: first those that were released by XNACK, in the order of their release, then the others
 /// by the time of their last delivery.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClaimOrder {
     /// Released entries by their rank.
-    released: BTreeMap<u64, StreamId>,
-    ranks: BTreeMap<StreamId, u64>,
-    delivered: BTreeSet<(u64, StreamId)>,
+    released: SharedMap<u64, StreamId>,
+    ranks: SharedMap<StreamId, u64>,
+    delivered: SharedMap<(u64, StreamId)>,
 }
 
 impl ClaimOrder {
@@ -21,11 +19,11 @@ impl ClaimOrder {
     }
 
     pub(super) fn add_delivered(&mut self, id: StreamId, time: u64) {
-        self.delivered.insert((time, id));
+        self.delivered.insert((time, id), ());
     }
 
     pub(super) fn add_released(&mut self, id: StreamId) {
-        let rank = self.released.last_key_value().map_or(0, |(rank, _)| rank + 1);
+        let rank = self.released.keys(..).next_back().map_or(0, |rank| rank + 1);
         self.insert_released(id, rank);
     }
 
@@ -53,10 +51,10 @@ impl ClaimOrder {
     }
 
     pub(super) fn released(&self) -> impl Iterator<Item = StreamId> {
-        self.released.values().copied()
+        self.released.range(..).map(|(_, id)| *id)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = StreamId> {
-        self.released().chain(self.delivered.iter().map(|(_, id)| *id))
+        self.released().chain(self.delivered.keys(..).map(|(_, id)| *id))
     }
 }

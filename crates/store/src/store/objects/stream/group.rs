@@ -3,15 +3,11 @@
 //! A group has each pending entry once, by id, with the consumer that owns it; a consumer has the ids of its own. Only
 //! this file changes these, and always both. An entry that was released by XNACK is pending without an owner.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeBounds,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, ops::RangeBounds, sync::Arc};
 
 use slab::Slab;
 
-use super::{claim_order::ClaimOrder, id::StreamId};
+use super::{claim_order::ClaimOrder, id::StreamId, shared_map::SharedMap};
 
 /// What a place in a B-tree costs in bytes: half as much again as the item, since nodes are never full.
 pub(super) const fn tree_place(bytes: usize) -> usize {
@@ -58,7 +54,7 @@ pub struct Consumer {
     pub seen: u64,
     /// When it last got entries; `None` if it never did.
     pub active: Option<u64>,
-    pending: BTreeSet<StreamId>,
+    pending: SharedMap<StreamId>,
 }
 
 impl Consumer {
@@ -72,7 +68,7 @@ impl Consumer {
     }
 
     /// The ids of its pending entries, in order.
-    pub fn pending(&self) -> &BTreeSet<StreamId> {
+    pub fn pending(&self) -> &SharedMap<StreamId> {
         &self.pending
     }
 }
@@ -84,7 +80,7 @@ pub struct Group {
     pub last: StreamId,
     /// How many entries were added to the stream up to that one, deleted ones included; `None` if that is not known.
     pub read: Option<i64>,
-    pending: BTreeMap<StreamId, Pending>,
+    pending: SharedMap<StreamId, Pending>,
     consumers: BTreeMap<Arc<[u8]>, ConsumerKey>,
     slots: Slab<Consumer>,
     /// Bytes of all names.
@@ -121,7 +117,7 @@ impl Group {
         let name: Arc<[u8]> = name.into();
         self.names += name.len();
         let consumer =
-            Consumer { name: Arc::clone(&name), seen: now, active: None, pending: BTreeSet::new() };
+            Consumer { name: Arc::clone(&name), seen: now, active: None, pending: SharedMap::default() };
         let key = ConsumerKey(self.slots.insert(consumer) as u32);
         self.consumers.insert(name, key);
         (key, true)
@@ -147,7 +143,7 @@ impl Group {
         let key = self.consumers.remove(name)?;
         let consumer = self.slots.remove(key.0 as usize);
         self.names -= consumer.name.len();
-        for id in &consumer.pending {
+        for id in consumer.pending.keys(..) {
             if let (Some(pending), Some(order)) = (self.pending.remove(id), &mut self.order) {
                 order.remove(*id, pending.time);
             }
@@ -185,7 +181,7 @@ impl Group {
 
     /// The last pending entry.
     pub fn last_pending(&self) -> Option<StreamId> {
-        self.pending.last_key_value().map(|(id, _)| *id)
+        self.pending.keys(..).next_back().copied()
     }
 
     /// Makes an entry pending for a consumer, whichever one owned it before.
@@ -204,7 +200,7 @@ impl Group {
             }
             _ => {}
         }
-        self.consumer_mut(consumer).pending.insert(id);
+        self.consumer_mut(consumer).pending.insert(id, ());
     }
 
     /// Removes a pending entry. Returns whether there was one.
@@ -277,7 +273,7 @@ impl Group {
         self.order.iter().flat_map(|order| order.all()).filter_map(|id| Some((id, self.pending(id)?)))
     }
 
-    /// [Relocates](crate::store::relocate) the nodes that hold these pending entries, by removing and adding them.
+    /// [Relocates](crate::store::relocate) the leaves that hold these pending entries, by removing and adding them.
     pub(super) fn relocate_pending(&mut self, ids: impl RangeBounds<StreamId>) {
         let owned = self.pending_in(ids).filter(|(_, pending)| !pending.is_released());
         let entries: Vec<_> = owned.map(|(id, pending)| (id, *pending)).collect();
@@ -299,7 +295,7 @@ impl Group {
     fn order_mut(&mut self) -> &mut ClaimOrder {
         self.order.get_or_insert_with(|| {
             let mut order = Box::<ClaimOrder>::default();
-            self.pending.iter().for_each(|(id, pending)| order.add_delivered(*id, pending.time));
+            self.pending.range(..).for_each(|(id, pending)| order.add_delivered(*id, pending.time));
             order
         })
     }
@@ -309,7 +305,7 @@ impl Group {
 impl PartialEq for Group {
     fn eq(&self, other: &Self) -> bool {
         fn pending(group: &Group) -> impl Iterator<Item = (StreamId, u64, u64, &[u8])> {
-            group.pending.iter().map(|(id, entry)| (*id, entry.time, entry.count, group.owner_name(entry)))
+            group.pending.range(..).map(|(id, entry)| (*id, entry.time, entry.count, group.owner_name(entry)))
         }
         fn consumers(group: &Group) -> impl Iterator<Item = (&[u8], u64, Option<u64>)> {
             group.consumers().map(|consumer| (consumer.name(), consumer.seen, consumer.active))
@@ -338,7 +334,7 @@ mod tests {
         (1..=4).for_each(|ms| group.assign(id(ms), ann, 5, 1));
         group.assign(id(2), bob, 6, 2);
         assert!(group.acknowledge(id(3)) && !group.acknowledge(id(3)));
-        let ids = |key| group.consumer(key).pending().iter().map(|id| id.ms).collect::<Vec<_>>();
+        let ids = |key| group.consumer(key).pending().keys(..).map(|id| id.ms).collect::<Vec<_>>();
         assert_eq!((ids(ann), ids(bob)), (vec![1, 4], vec![2]));
         assert_eq!(group.owner_name(&group.pending(id(2)).unwrap()), b"bob");
         assert_eq!(group.remove_consumer(b"ann"), Some(2));

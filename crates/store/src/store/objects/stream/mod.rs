@@ -11,6 +11,7 @@ pub mod group;
 mod id;
 mod idempotence;
 mod references;
+mod shared_map;
 mod tracked;
 
 use std::{collections::BTreeMap, ops::Bound};
@@ -22,6 +23,7 @@ pub use self::{
     id::{IdText, StreamId},
     idempotence::{Idempotence, Producer, Retention, content_id},
     references::TrimPlan,
+    shared_map::SharedMap,
 };
 use crate::store::{
     relocate,

@@ -257,7 +257,7 @@ impl Tracked<'_, Group> {
         let key = self.find(name)?;
         self.record(|group| {
             let (consumer, name) = (group.consumer(key), group.consumer(key).shared_name());
-            let ids = consumer.pending().iter();
+            let ids = consumer.pending().keys(..);
             let entries: Vec<_> = ids.filter_map(|id| Some((*id, group.pending(*id)?))).collect();
             (size_of_val(&entries[..]), move |group: &mut Group| {
                 let (key, _) = group.find_or_create(&name, 0);
