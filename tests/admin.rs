@@ -95,7 +95,8 @@ fn every_metric_is_there_once_in_the_text_format() {
             "ringfort_clock_skew_seconds",
             "ringfort_tls_certificate_remaining_seconds",
         ];
-        assert_eq!(family.samples.is_empty(), empty.contains(&name.as_str()), "{name}");
+        let needs_rule = name.starts_with("ringfort_class_");
+        assert_eq!(family.samples.is_empty(), needs_rule || empty.contains(&name.as_str()), "{name}");
         assert!(family.samples.iter().all(|sample| sample.1.is_finite() && sample.1 >= 0.0), "{name}");
     }
 }
