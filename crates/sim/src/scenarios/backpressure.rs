@@ -281,7 +281,8 @@ fn a_replica_keeps_its_old_copy_during_a_full_sync() {
 #[test]
 fn a_full_sync_does_not_throttle_a_light_writer() {
     sim::assert_catches("throttle_behind_sync", async || {
-        let cluster = Cluster::of(3, &SMALL_LOGS).await;
+        // With few shards, a link may have only one.
+        let cluster = Cluster::of(3, &[SMALL_LOGS, ["--shards", "64"]].concat()).await;
         let keys = begin_full_sync(&cluster).await;
         let is_on_the_same_link = |key: &str| {
             cluster.primary_of(key) == Some(PRIMARY)
