@@ -4,9 +4,9 @@ import itertools
 
 import pytest
 
-from caches import MIB, info
+from caches import MIB, info, run
 from groups import memory
-from nodes import PATIENCE, Cluster, ErrorReply
+from nodes import PATIENCE, Cluster
 
 # For each type, the commands that add and change an element of a key.
 TYPES = {
@@ -18,12 +18,6 @@ TYPES = {
     "string": (lambda key, _, text: ("APPEND", key, text), lambda key, n, _: ("SETRANGE", key, n * 500, "x")),
     "keys": (lambda key, n, text: ("SET", f"{{{key}}}{n}", text), lambda key, n, _: ("DEL", f"{{{key}}}{n}")),
 }
-
-
-def run(client, commands):
-    commands = iter(commands)
-    while batch := list(itertools.islice(commands, 200)):
-        assert not [reply for reply in client.pipeline(batch) if isinstance(reply, ErrorReply)]
 
 
 def text(number, size):
@@ -40,12 +34,12 @@ def cluster():
 def test_a_save_needs_memory_only_for_the_changes(cluster, kind):
     (node,), (add, change) = cluster.nodes, TYPES[kind]
     with node.connect(timeout=PATIENCE) as client:
-        run(client, (add("big", n, text(n, 2_000)) for n in range(20_000)))
+        assert not run(client, (add("big", n, text(n, 2_000)) for n in range(20_000)))
         before, numbers, peak = info(node, "memory")["allocator_allocated"], itertools.cycle(range(500)), 0
         assert client("BGSAVE") == "Background saving started"
         while (figures := info(node, "memory", "persistence"))["rdb_saves"] == 0 or figures["rdb_bgsave_in_progress"]:
             number = next(numbers)
-            run(client, [change("big", number, text(number, 2_000))])
+            assert not run(client, [change("big", number, text(number, 2_000))])
             peak = max(peak, figures["allocator_allocated"])
         assert b"rdb_last_bgsave_status:ok" in client("INFO", "persistence")
     assert 0 < peak < before + 5 * MIB
@@ -59,8 +53,8 @@ def test_memory_is_returned_after_most_elements_are_deleted(cluster, kind):
     size, elements = 2_400, range(6)
     with node.connect(timeout=PATIENCE) as client:
         assert client("CONFIG", "SET", "list-max-listpack-size", 1, "stream-node-max-entries", 1) == "OK"
-        run(client, (add(key, n, text(n, size)) for key in keys for n in elements))
-        run(client, (remove(key, n, text(n, size)) for key in keys for n in elements[2:]))
+        assert not run(client, (add(key, n, text(n, size)) for key in keys for n in elements))
+        assert not run(client, (remove(key, n, text(n, size)) for key in keys for n in elements[2:]))
 
         def is_compact():
             return memory(node.process.pid, "RssAnon") - empty < info(node, "memory")["used_memory"] + 0.15 * 64 * MIB

@@ -22,6 +22,8 @@ from programs import SCRIPTS, needs_node, running
 
 # Workers come back to a job whose worker seems to have died, which takes BullMQ a minute.
 SECONDS = 150
+# BullMQ prints this on connecting, even if its keys are kept.
+EVICTION_WARNING = 'IMPORTANT! Eviction policy is allkeys-lru. It should be "noeviction"'
 
 
 @pytest.fixture(params=["async", "sync"])
@@ -68,7 +70,8 @@ def logged(directory, kind):
     """The jobs or errors of one kind that `bullmq_steady.mjs` has reported."""
     # The last line may be half written.
     lines = (directory / "log").read_text().split("\n")[:-1]
-    return [line[kind] for line in map(json.loads, lines) if kind in line]
+    reports = [json.loads(line) for line in lines if line != EVICTION_WARNING]
+    return [report[kind] for report in reports if kind in report]
 
 
 def hash_tag(node):

@@ -25,7 +25,7 @@ const GROWTH_SHARE: u64 = 32;
 /// Less growth is never worth a pass.
 const LEAST_GROWTH: u64 = 2 << 20;
 
-/// After this many checks, what a pass has left counts as growth again. It may have been pinned only for a while.
+/// The number of checks after which fragmentation that a pass could not remove triggers another pass.
 const RETRY_CHECKS: u32 = 600;
 
 /// The statistics of defragmentation.
@@ -62,7 +62,7 @@ impl Trigger {
         fragmented - self.floor >= (limit / GROWTH_SHARE).max(LEAST_GROWTH)
     }
 
-    /// Records the fragmentation around a pass. If it has changed, commands may have freed memory behind the pass.
+    /// Records the fragmented bytes before and after a pass. If they differ by an eighth or more, another pass may help.
     fn passed(&mut self, before: u64, after: u64) {
         let is_settled = before.abs_diff(after) < before / 8;
         *self = Self { floor: if is_settled { after } else { 0 }, checks: 0 };

@@ -662,7 +662,7 @@ impl Source {
         shard.export_clocks(from, self.next_clock, &self.node.access())
     }
 
-    /// Sends the batches of clocks of those shards that the replica has. A congested link does without them.
+    /// Sends the eviction clocks of the shards that the replica holds. They are dropped if the send buffer is full.
     pub(super) fn send_reads(&mut self, batches: &[(ShardId, Vec<u8>)]) {
         if self.out.len() >= OUT_LIMIT {
             return;

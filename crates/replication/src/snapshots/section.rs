@@ -36,7 +36,8 @@ const BUSY_PAUSE: Duration = Duration::from_micros(500);
 /// Reads of the frozen shard in one step, unless the writer's buffer fills first.
 const READS_PER_STEP: usize = 32;
 
-/// How often a last save restarts a replica that has changed meanwhile. One that changes more often has a running primary.
+/// How often the save at shutdown rewrites the section of a replica that changed while it was being written. A replica that
+/// keeps changing still has a running primary.
 const RESTARTS: u32 = 3;
 
 /// Writes a shard. Returns `None`, and leaves the file as it was, if the node has no copy that it may save.
@@ -56,7 +57,7 @@ pub(super) fn write(
     Ok(None)
 }
 
-/// The error of a save that nobody needs any more.
+/// The error returned by an aborted save.
 pub(super) fn aborted() -> io::Error {
     io::Error::other("the save was aborted")
 }

@@ -84,7 +84,8 @@ const PART_ELEMENTS: usize = 1_024;
 /// How many elements are encoded before the length of a part is looked at.
 const ELEMENTS_AT_ONCE: usize = 8;
 
-/// What is left of a value that is encoded part by part. Changes meanwhile need an overlay.
+/// The position at which the encoding of a large value resumes. If the value changes between two parts, the encoder reads
+/// the original elements from its overlay.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Rest {
     /// Nothing.

@@ -738,7 +738,7 @@ impl<'k> Edit<'_, 'k> {
         let content = match self.shard.remove(self.db, place) {
             Some(object)
                 if self.shard.core.tracks(self.db, self.key)
-                    || self.shard.core.heir_of(&object).is_some() =>
+                    || self.shard.core.snapshot_owner(&object).is_some() =>
             {
                 let copy = object.clone();
                 self.retire(Some(object));
@@ -852,8 +852,8 @@ impl Core {
     pub(super) fn drop_later(&mut self, object: Option<Box<Object>>) {
         let Some(object) = object else { return };
         let least = if let Object::Str(_) = *object { Self::DROP_STRING_LATER } else { Self::DROP_LATER };
-        if let Some(heir) = self.heir_of(&object) {
-            *heir = Some(object);
+        if let Some(owner) = self.snapshot_owner(&object) {
+            *owner = Some(object);
         } else if object.heap_bytes() >= least {
             self.dropped.push(Dropped::Object(object));
         }

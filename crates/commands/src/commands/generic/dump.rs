@@ -147,7 +147,7 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         Some(Age::Frequency(frequency)) => &[b"FREQ", number.format(frequency).as_bytes()],
     };
     edit.log(&[&[b"RESTORE", key, time, payload, b"REPLACE", b"ABSTTL"], age].concat());
-    // After the log, which counts as a use under an LRM policy.
+    // Set the age last: under an LRM policy, logging a write resets it.
     match options.age {
         None => {}
         Some(Age::Idle(seconds)) => edit.set_idle(seconds.saturating_mul(1000)),

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A client may subscribe before the run ends, so messages without a subscriber are kept, but only up to this many bytes.
-const UNHEARD_LIMIT: usize = 1 << 20;
+const NO_SUBSCRIBER_LIMIT: usize = 1 << 20;
 
 /// The messages and keyspace events of one run, in order.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(in crate::router) struct Messages {
 impl Messages {
     pub(in crate::router) fn extend(&mut self, pubsub: &PubSub, messages: impl IntoIterator<Item = Message>) {
         for message in messages {
-            if self.bytes < UNHEARD_LIMIT || pubsub.receivers(message.kind, &message.channel) > 0 {
+            if self.bytes < NO_SUBSCRIBER_LIMIT || pubsub.receivers(message.kind, &message.channel) > 0 {
                 self.bytes += size_of::<Message>() + message.channel.len() + message.text.len();
                 self.list.push(message);
             }

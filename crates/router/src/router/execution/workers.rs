@@ -131,11 +131,6 @@ impl Workers {
         lock(&self.running).len()
     }
 
-    /// Whether any registered script is running.
-    pub(in crate::router) fn runs_scripts(&self) -> bool {
-        !lock(&self.running).is_empty()
-    }
-
     /// Logs each script once that has run for `patience`.
     pub(in crate::router) fn log_slow_scripts(&self, now: BootTime, patience: Duration) {
         for run in lock(&self.running).iter().filter(|run| now.since(run.began) >= patience) {

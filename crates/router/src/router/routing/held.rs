@@ -270,7 +270,7 @@ impl Router {
             .filter(|_| matches!(pending.request.command.run, Run::InShard(MessageKind::Served)));
         !threshold.is_zero()
             && pending.arrival.elapsed(self.now.instant()) >= threshold
-            && self.shared.workers().runs_scripts()
+            && self.shared.workers().count_runs() > 0
             && pending.shards.iter().chain(&awaited).any(is_lent)
     }
 

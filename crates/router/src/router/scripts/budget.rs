@@ -1,19 +1,19 @@
 //! Bounds the memory that a running script holds, by what the machine or the control group has free.
 //!
-//! A script may hold nearly as much as is still free, because its commit can copy all of it once. Concurrent scripts reduce the free
-//! memory for each other, so they need no shared account. Lua can allocate much between two checks, so each run also has a
-//! fixed limit for its Lua state.
+//! A script may hold nearly as much as is still free, because its commit can copy all of it once. Concurrent scripts reduce
+//! the free memory for each other, so they need no shared counter. Lua can allocate a lot between two checks, so each run also
+//! has a fixed limit for its Lua state.
 
 use crate::{commands::CommandError, node::Node};
 
 /// A run may always hold this many bytes, so that scripts keep working beside a process that takes all memory.
-pub(super) const LEAST: usize = 4 << 20;
+pub(super) const MIN_BUDGET: usize = 4 << 20;
 
 /// The free memory is measured again once a run has used one part in this many of its remaining budget.
 const STEPS: usize = 32;
 
 /// The least growth between two measurements.
-const LEAST_STEP: usize = 256 << 10;
+const MIN_STEP: usize = 256 << 10;
 
 /// Bytes of the messages and keyspace events of one run, however much memory is free.
 const MESSAGES_LIMIT: usize = 256 << 20;
@@ -40,14 +40,14 @@ impl Budget {
         if messages > MESSAGES_LIMIT {
             return Err(EXCEEDED);
         }
-        if held <= self.granted.max(LEAST) { Ok(()) } else { self.extend(node, held) }
+        if held <= self.granted.max(MIN_BUDGET) { Ok(()) } else { self.extend(node, held) }
     }
 
     #[cold]
     fn extend(&mut self, node: &Node, held: usize) -> Result<(), CommandError> {
         // A string that grows is copied into a larger allocation.
         let left = node.memory.allowance().measure_headroom().checked_sub(held + held / 4).ok_or(EXCEEDED)?;
-        self.granted = held + (left / STEPS).max(LEAST_STEP);
+        self.granted = held + (left / STEPS).max(MIN_STEP);
         Ok(())
     }
 }
@@ -68,7 +68,7 @@ impl Site {
     #[inline]
     pub(in crate::router) fn spare_memory(self, node: &Node) -> usize {
         let allowance = node.memory.allowance();
-        LEAST.max(match self {
+        MIN_BUDGET.max(match self {
             Self::Loop => allowance.headroom() / 16,
             Self::Coroutine => allowance.headroom() / 4,
             Self::Worker(runs) => allowance.measure_headroom() >> runs.clamp(1, 4),

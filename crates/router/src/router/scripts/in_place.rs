@@ -136,7 +136,7 @@ impl InPlace<'_, '_> {
         let Some(attempt) = self.router.execution.attempt() else { return Ok(()) };
         let held = attempt.held_bytes();
         // A few commands with large values can occupy the event loop for long between two checks of the time.
-        if held > budget::LEAST && attempt.can_move() {
+        if held > budget::MIN_BUDGET && attempt.can_move() {
             return self.abort(AbortReason::Long);
         }
         let checked = self.budget.check(self.node, held + upcoming, self.router.deferred.messages.bytes());

@@ -221,3 +221,21 @@ proptest! {
         let _ = items(&framed(b"REDIS0012", &content));
     }
 }
+
+impl<W: io::Write> Writer<W> {
+    /// Writes all parts of a key.
+    fn key(
+        &mut self,
+        db: u8,
+        name: &[u8],
+        deadline: Option<u64>,
+        value: Stored<'_>,
+        now: u64,
+    ) -> io::Result<()> {
+        let key = crate::store::frozen::Original { db, name, deadline, value, overlay: None };
+        while !self.part(key, now) {
+            self.flush_if_full()?;
+        }
+        self.flush_if_full()
+    }
+}

@@ -12,7 +12,7 @@ use crate::{
         stream, types,
         wire::{put_len, put_string},
     },
-    store::{Value, frozen::Original, objects::stream::Stream},
+    store::{frozen::Original, objects::stream::Stream},
 };
 
 /// How many bytes are collected before they are written.
@@ -129,24 +129,8 @@ impl<W: Write> Writer<W> {
         self.flush_if_full()
     }
 
-    /// Writes a key with its value and deadline. Fields of a hash that have expired at `now` are left out.
-    pub fn key(
-        &mut self,
-        db: u8,
-        name: &[u8],
-        deadline: Option<u64>,
-        value: Value<'_>,
-        now: u64,
-    ) -> io::Result<()> {
-        let key = Original { db, name, deadline, value, overlay: None };
-        while !self.part(key, now) {
-            self.flush_if_full()?;
-        }
-        self.flush_if_full()
-    }
-
     /// Buffers the next part of a key, and returns whether that was the last one. Until then, it must get the same key and
-    /// time. It never writes to the output.
+    /// time. It never writes to the output. Fields of a hash that have expired at `now` are left out.
     pub fn part(&mut self, entry: Original<'_>, now: u64) -> bool {
         let source = Source { value: entry.value, overlay: entry.overlay, now };
         let dated = Fields::WithDeadlines;
@@ -227,7 +211,7 @@ impl<W: Write> Writer<W> {
         self.buffer.len() >= BUFFER
     }
 
-    fn flush_if_full(&mut self) -> io::Result<()> {
+    pub(super) fn flush_if_full(&mut self) -> io::Result<()> {
         if self.is_full() { self.flush() } else { Ok(()) }
     }
 

@@ -221,11 +221,6 @@ impl KeyClasses {
         self.classes.iter().enumerate().map(|(index, class)| (ClassId(index as u8), class))
     }
 
-    /// A class of this rule.
-    pub fn get(&self, id: ClassId) -> &Class {
-        &self.classes[id.index()]
-    }
-
     /// The classes whose keys are never evicted.
     pub fn kept(&self) -> ClassSet {
         self.kept
@@ -286,7 +281,11 @@ mod tests {
             (2, "shop:cars:7", "default"),
             (0, "shop:cart:7", "default"),
         ] {
-            assert_eq!(rule.get(rule.class_of(db, key.as_bytes()).unwrap()).name(), class, "{db} {key}");
+            assert_eq!(
+                rule.classes[rule.class_of(db, key.as_bytes()).unwrap().index()].name(),
+                class,
+                "{db} {key}"
+            );
         }
     }
 

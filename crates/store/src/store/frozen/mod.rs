@@ -32,7 +32,7 @@ use super::{
 /// The number of keys in one step of the walk.
 const STEP: usize = 32;
 
-/// A database, a slot and the hash of a key, in the order of the walk. Databases have their numbers of the instant.
+/// A database, a slot and the hash of a key, in the order of the walk. Database numbers are those at the freeze.
 type Point = (u8, u16, u32);
 
 /// Keeps a shard frozen. If it is dropped without [`Shard::thaw`], the shard thaws at its next change.
@@ -320,9 +320,9 @@ impl Shard {
 }
 
 impl Core {
-    /// Where a large value must go when its key loses it, if the reader of the frozen shard still needs it.
+    /// Returns the field that must take ownership of a removed large value, if a running save still has to read it.
     #[inline]
-    pub(super) fn heir_of(&mut self, object: &Object) -> Option<&mut Option<Box<Object>>> {
+    pub(super) fn snapshot_owner(&mut self, object: &Object) -> Option<&mut Option<Box<Object>>> {
         Some(&mut self.frozen.as_mut()?.queue.in_place(object)?.owned)
     }
 }

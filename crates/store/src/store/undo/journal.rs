@@ -50,7 +50,7 @@ pub struct Tracked<'a, T> {
     /// Every change through this field needs a call of [`Self::record`].
     pub(in crate::store) value: &'a mut T,
     journal: Option<Journal<T>>,
-    /// Takes what a change replaces, while the shard is frozen.
+    /// Records the original elements for a running save.
     pub(super) overlay: Option<&'a mut Overlay>,
 }
 

@@ -12,7 +12,7 @@ const LEAF: usize = 128;
 /// Sorted entries in leaves that are copied on write. With the default `V` it is a set.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V = ()> {
-    /// In ascending order. None is empty.
+    /// In ascending order. Every leaf has at least one entry.
     leaves: VecDeque<Arc<Vec<(K, V)>>>,
     len: usize,
 }
