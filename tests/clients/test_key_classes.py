@@ -86,8 +86,13 @@ def test_a_class_that_floods_stays_within_its_share(cluster, prefix, size, holde
     node, count = cluster.nodes[0], 30 * MIB // size
     assert fill(node, "page:", 8_000) == []
     assert fill(node, prefix, count, size, replicated=True) == []
-    shares = [classes(node)["shop"]["bytes"] / (0.3 * 16 * MIB) for node in cluster.nodes]
-    assert sorted(shares)[-holders:] == pytest.approx([1] * holders, abs=0.05)
+
+    def shares():
+        return sorted(classes(node)["shop"]["bytes"] / (0.3 * 16 * MIB) for node in cluster.nodes)
+
+    # A node evicts for the growth of its replicas in the background.
+    cluster.until("no node is above the share", lambda: shares()[-1] <= 1.05)
+    assert shares()[-holders] >= 0.95
     assert present(node, "page:", range(8_000)) == 8_000
 
 

@@ -53,6 +53,8 @@ struct Trigger {
     /// The fragmentation that another pass is not expected to remove.
     floor: u64,
     checks: u32,
+    /// Whether the last pass changed little.
+    was_futile: bool,
 }
 
 impl Trigger {
@@ -62,10 +64,16 @@ impl Trigger {
         fragmented - self.floor >= (limit / GROWTH_SHARE).max(LEAST_GROWTH)
     }
 
-    /// Records the fragmented bytes before and after a pass. If they differ by an eighth or more, another pass may help.
+    /// Records the fragmented bytes before and after a pass. Passes stop after two in a row have changed them by less
+    /// than an eighth. One is not enough, because concurrent deletions can add as much as it removes.
     fn passed(&mut self, before: u64, after: u64) {
-        let is_settled = before.abs_diff(after) < before / 8;
-        *self = Self { floor: if is_settled { after } else { 0 }, checks: 0 };
+        let was_futile = before.abs_diff(after) < before / 8;
+        let is_settled = was_futile && self.was_futile;
+        *self = Self {
+            floor: if is_settled { after } else { 0 },
+            checks: 0,
+            was_futile: was_futile && !is_settled,
+        };
     }
 }
 
@@ -121,6 +129,8 @@ mod tests {
         assert!(!trigger.is_due(9 * MB, limit));
         assert!(trigger.is_due(80 * MB, limit));
         trigger.passed(80 * MB, 20 * MB);
+        assert!(trigger.is_due(20 * MB, limit));
+        trigger.passed(20 * MB, 20 * MB);
         assert!(trigger.is_due(20 * MB, limit));
         trigger.passed(20 * MB, 19 * MB);
         assert!(trigger.is_due(29 * MB, limit));

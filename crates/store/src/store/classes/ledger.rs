@@ -2,6 +2,7 @@
 //!
 //! A share covers primaries and replicas, but a node can shrink only its primaries. So it acts when the class is above its
 //! share on the node *and* its primaries hold more than their part of that share. The primaries of its replicas do the same.
+//! Keys are not spread evenly, so the replicas can still exceed their part. The primaries then give up to half of theirs.
 
 use std::{
     iter, ops,
@@ -139,9 +140,15 @@ impl Share {
 
     #[inline]
     fn excess(&self) -> u64 {
-        let own = self.in_primaries.estimate();
-        let of_node = (own + self.in_replicas.estimate()).saturating_sub(self.max.load(Relaxed));
-        of_node.min(own.saturating_sub(self.max_in_primaries.load(Relaxed))).max(0).unsigned_abs()
+        let (own, max) = (self.in_primaries.estimate(), self.max.load(Relaxed));
+        let of_node = (own + self.in_replicas.estimate()).saturating_sub(max);
+        if of_node <= 0 {
+            return 0;
+        }
+        // Without the slack, two nodes that replicate each other would both evict for the same write.
+        let (part, slack) = (self.max_in_primaries.load(Relaxed), max / SLACK_SHARE.cast_signed());
+        let for_replicas = (of_node - slack).min(own - part / 2);
+        of_node.min(own.saturating_sub(part)).max(for_replicas).max(0).unsigned_abs()
     }
 }
 
@@ -340,5 +347,32 @@ impl Ledger {
             }
         });
         usage.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The excess of a class with a share of 6,400 bytes, on a node with one primary and one replica.
+    fn excess(in_primary: u64, in_replica: u64) -> u64 {
+        let ledger = Ledger::new(Arc::new("shop prefix=shop: max=10%".parse().unwrap()), 2);
+        for (shard, role, bytes) in [(0, Role::Primary, in_primary), (1, Role::Replica, in_replica)] {
+            ledger.change_role(ShardId(shard), Role::Absent, role);
+            ledger.publish(ShardId(shard), role, ClassId(0), Tally { keys: 1, dated: 0, bytes });
+            ledger.set_counted(ShardId(shard), true);
+        }
+        ledger.set_limit(64_000);
+        ledger.excess(ClassId(0))
+    }
+
+    #[test]
+    fn primaries_use_what_replicas_leave() {
+        assert_eq!([excess(6_000, 400), excess(6_000, 450)], [0, 50]);
+    }
+
+    #[test]
+    fn primaries_give_up_to_half_of_their_part_to_larger_replicas() {
+        assert_eq!([excess(3_200, 3_300), excess(3_200, 4_000), excess(3_200, 6_400)], [0, 700, 1_600]);
     }
 }
