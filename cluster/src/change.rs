@@ -109,7 +109,7 @@ pub enum Change {
         /// The generation that it starts.
         generation: Generation,
     },
-    /// Changes the replication mode, the number of replicas that a write needs, or both.
+    /// Changes the replication mode, the number of replicas that a write needs, or the append-only log.
     SetDurability(DurabilityEdit),
     /// An operator accepts that the shards which wait for it lose acknowledged writes.
     AcceptLoss,
@@ -141,6 +141,8 @@ impl Change {
             Self::Note { kind: Kind::Memory, .. } | Self::Announce { .. } => codec::CAPACITY,
             Self::Note { kind: Kind::Degraded | Kind::Resolved, .. } => codec::CAPACITY,
             Self::Note { .. } | Self::EditDirectives(_) => 3,
+            Self::SetDurability(edit) if edit.append_only.is_some() || edit.fsync.is_some() => codec::JOURNAL,
+            Self::Shards(steps) if steps.iter().any(|change| change.step == Step::Proceed) => codec::JOURNAL,
             Self::Upload(_) => codec::UPLOADS,
             Self::Raise(format) => *format,
             Self::Pin(_) => codec::LOAD,
@@ -268,9 +270,12 @@ pub enum Step {
         /// The members of the in-sync set that sealed too, and stay in it.
         in_sync: Vec<Member>,
     },
-    /// In `sync` mode: no copy with all acknowledged writes was found. The shard waits for one, or for
+    /// No copy with all acknowledged writes was found. The shard waits for one, or for
     /// [`Change::AcceptLoss`].
     AwaitConsent,
+    /// The primary goes on without the in-sync replicas that have died. Until then they stay [eligible](Shard::eligible): if all
+    /// nodes fail at once, the order in which their deaths are recorded must not disqualify their append-only logs.
+    Proceed,
 }
 
 /// Why a request was not applied. Nothing has changed.
@@ -453,7 +458,7 @@ impl Topology {
                 }
             }
             Change::Recover { survivor, generation } => self.recover(survivor, *generation, version),
-            Change::SetDurability(edit) => self.settings.durability.edit(*edit),
+            Change::SetDurability(edit) => self.settings.durability.edit(*edit, version),
             Change::AcceptLoss => self.accept_loss(version)?,
             Change::Pin(pins) => self.pins.clone_from(pins),
             Change::AcknowledgeLoss(number) => self.events.acknowledge(*number),
@@ -520,8 +525,12 @@ impl Topology {
         self.upload.cancel(member.node);
         // Nobody else knows whether a key is in its way.
         self.slot_rule.next.take_if(|next| next.by == member);
-        let records_eligible = self.uses_durability();
+        let (records_eligible, has_journal) = (self.uses_durability(), self.fsync().is_some());
         for shard in &mut self.shards {
+            if has_journal && shard.primary.is_some() && shard.is_in_sync(member) {
+                shard.eligible.retain(|node| *node != member.node);
+                shard.eligible.insert(0, member.node);
+            }
             if records_eligible && shard.primary == Some(member) {
                 shard.record_eligible();
             }
@@ -628,15 +637,23 @@ impl Topology {
                 fit(shard.primary.is_none() && shard.loss_consent == LossConsent::NotNeeded)?;
                 shard.loss_consent = LossConsent::Awaited;
             }
+            Step::Proceed => {
+                fit(shard.primary.is_some())?;
+                shard.eligible.clear();
+            }
         }
         Ok(())
     }
 }
 
 impl Shard {
-    /// Records the nodes of the in-sync set as [`Shard::eligible`].
+    /// Adds the nodes of the in-sync set to [`Shard::eligible`].
     fn record_eligible(&mut self) {
-        self.eligible = self.in_sync.iter().map(|member| member.node).collect();
+        for member in &self.in_sync {
+            if !self.eligible.contains(&member.node) {
+                self.eligible.push(member.node);
+            }
+        }
     }
 
     /// Takes the shard from an incarnation. Its node stays among the holders of copies.

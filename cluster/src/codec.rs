@@ -18,13 +18,14 @@
 //! | 7 | no new record; nodes send each other [requests for several shards at once](BATCHES) |
 //! | 8 | [uploads](crate::upload), introductions of moved nodes, replica ports, removals in two steps, a record of lost data, and sampled latency tracking |
 //! | 9 | key classes, the LRM policies, replicated eviction clocks, and delayed repairs |
+//! | 10 | the append-only log: its settings, its files, acknowledgements of syncs, and [cold starts](crate::cold_start) |
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u8 = 9;
+pub const FORMAT: u8 = 10;
 
 /// The oldest format of a cluster in which this build serves data.
 pub const SERVED: u8 = 6;
@@ -52,6 +53,9 @@ pub const REMOVALS: u8 = 8;
 pub const SAMPLED_TRACKING: u8 = 8;
 /// The first format whose nodes know key classes, the LRM policies, replicated eviction clocks and delayed repairs.
 pub const RETENTION: u8 = 9;
+
+/// The first format whose nodes can keep an append-only log.
+pub const JOURNAL: u8 = 10;
 
 /// The first format.
 pub const FIRST: u8 = 1;

@@ -1,5 +1,5 @@
 //! What the cluster promises for an acknowledged write: the replication mode, the number of replicas that a write needs,
-//! and the state of a shard that has lost every copy with all acknowledged writes.
+//! the append-only log, and the state of a shard that has lost every copy with all acknowledged writes.
 
 use std::fmt;
 
@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     change::Refused,
+    codec::{self, Since},
     ids::Version,
     topology::{Shard, Topology},
 };
@@ -55,6 +56,56 @@ impl fmt::Display for MinReplicas {
     }
 }
 
+/// When the append-only log is synced, from the weakest policy to the strongest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Fsync {
+    /// Rarely.
+    No,
+    /// Once a second.
+    #[default]
+    EverySec,
+    /// Before a write is acknowledged.
+    Always,
+}
+
+impl Fsync {
+    /// Parses a name, in any case of letters.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::No, Self::EverySec, Self::Always]
+            .into_iter()
+            .find(|fsync| fsync.name().eq_ignore_ascii_case(name))
+    }
+
+    /// The value of the setting `appendfsync`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::No => "no",
+            Self::EverySec => "everysec",
+            Self::Always => "always",
+        }
+    }
+}
+
+/// The settings of the append-only log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Journaling {
+    /// `appendonly`.
+    pub is_on: bool,
+    /// `appendfsync`.
+    pub fsync: Fsync,
+    /// The version of the topology that last changed `is_on`.
+    pub switched: Version,
+    /// The version that last changed either setting, or the replication mode while the log was on.
+    pub changed: Version,
+}
+
+impl Journaling {
+    /// The policy; `None` if the log is off.
+    pub fn policy(self) -> Option<Fsync> {
+        self.is_on.then_some(self.fsync)
+    }
+}
+
 /// The settings for acknowledged writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
@@ -62,6 +113,9 @@ pub struct Durability {
     pub mode: ReplicationMode,
     /// `min-replicas-to-write`.
     pub min_replicas: MinReplicas,
+    /// The append-only log.
+    #[serde(with = "Since::<{ codec::JOURNAL }>")]
+    pub journal: Journaling,
 }
 
 /// A change of [`Durability`]. A field that is `None` keeps its value, so concurrent changes do not undo each other.
@@ -71,17 +125,32 @@ pub struct DurabilityEdit {
     pub mode: Option<ReplicationMode>,
     /// The new minimum.
     pub min_replicas: Option<MinReplicas>,
+    /// The new `appendonly`.
+    #[serde(with = "Since::<{ codec::JOURNAL }>")]
+    pub append_only: Option<bool>,
+    /// The new `appendfsync`.
+    #[serde(with = "Since::<{ codec::JOURNAL }>")]
+    pub fsync: Option<Fsync>,
 }
 
 impl Durability {
-    pub(crate) fn edit(&mut self, edit: DurabilityEdit) {
+    pub(crate) fn edit(&mut self, edit: DurabilityEdit, version: Version) {
+        let (before, journal) = (*self, &mut self.journal);
         self.mode = edit.mode.unwrap_or(self.mode);
         self.min_replicas = edit.min_replicas.unwrap_or(self.min_replicas);
+        journal.is_on = edit.append_only.unwrap_or(journal.is_on);
+        journal.fsync = edit.fsync.unwrap_or(journal.fsync);
+        if journal.is_on != before.journal.is_on {
+            journal.switched = version;
+        }
+        if *journal != before.journal || journal.is_on && self.mode != before.mode {
+            journal.changed = version;
+        }
     }
 }
 
 /// Whether a shard without a primary may be served again from data that lacks acknowledged writes. In `async` mode it
-/// always may.
+/// may, unless its append-only log is damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LossConsent {
     /// It may not, and the leader is still looking for a copy that has all writes.
@@ -97,6 +166,16 @@ impl Topology {
     /// Whether the cluster is in `sync` mode.
     pub fn is_sync(&self) -> bool {
         self.settings.durability.mode == ReplicationMode::Sync
+    }
+
+    /// The policy of the append-only log; `None` if that is off.
+    pub fn fsync(&self) -> Option<Fsync> {
+        self.settings.durability.journal.policy()
+    }
+
+    /// Whether a shard may have to wait for [`LossConsent`].
+    pub(crate) fn asks_consent(&self) -> bool {
+        self.is_sync() || self.fsync().is_some()
     }
 
     /// The `min-replicas-to-write` in force. Unless it was set, it is 1 in `sync` mode if shards can have a replica, and
@@ -127,7 +206,7 @@ impl Topology {
 
     /// The number of shards that wait for an operator to accept a loss.
     pub fn awaiting_consent(&self) -> usize {
-        let waits = |shard: &&Shard| self.is_sync() && shard.loss_consent == LossConsent::Awaited;
+        let waits = |shard: &&Shard| self.asks_consent() && shard.loss_consent == LossConsent::Awaited;
         self.shards.iter().filter(waits).count()
     }
 
@@ -161,7 +240,9 @@ mod tests {
     const SHARD: ShardId = ShardId(0);
 
     fn set(topology: &mut Topology, mode: Option<ReplicationMode>, min_replicas: Option<MinReplicas>) {
-        topology.apply(&Change::SetDurability(DurabilityEdit { mode, min_replicas })).unwrap();
+        topology
+            .apply(&Change::SetDurability(DurabilityEdit { mode, min_replicas, ..DurabilityEdit::default() }))
+            .unwrap();
     }
 
     fn step(topology: &mut Topology, step: Step) {

@@ -322,10 +322,19 @@ pub(crate) fn events_of(
             vec![event(Kind::Settings, None, format!("replicas is now {new} (was {old})"))]
         }
         Change::SetDurability(_) if after.settings.durability != before.settings.durability => {
-            let Durability { mode, min_replicas } = after.settings.durability;
-            let text =
-                format!("replication-mode is now {}, and min-replicas-to-write {min_replicas}", mode.name());
-            vec![event(Kind::Settings, None, text)]
+            let (Durability { mode, min_replicas, journal }, old) =
+                (after.settings.durability, before.settings.durability);
+            let replication = ((mode, min_replicas) != (old.mode, old.min_replicas)).then(|| {
+                format!("replication-mode is now {}, and min-replicas-to-write {min_replicas}", mode.name())
+            });
+            let log = ((journal.is_on, journal.fsync) != (old.journal.is_on, old.journal.fsync)).then(|| {
+                format!(
+                    "appendonly is now {}, and appendfsync {}",
+                    if journal.is_on { "yes" } else { "no" },
+                    journal.fsync.name()
+                )
+            });
+            replication.into_iter().chain(log).map(|text| event(Kind::Settings, None, text)).collect()
         }
         Change::AcceptLoss => {
             let shards = before.awaiting_consent();

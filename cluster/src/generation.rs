@@ -68,8 +68,8 @@ impl Topology {
             }
         }
         // The operator has seen what is lost.
-        let is_sync = self.is_sync();
-        for shard in self.shards.iter_mut().filter(|shard| is_sync && shard.primary.is_none()) {
+        let asks_consent = self.asks_consent();
+        for shard in self.shards.iter_mut().filter(|shard| asks_consent && shard.primary.is_none()) {
             (shard.loss_consent, shard.changed) = (LossConsent::Given, version);
         }
         let excess = self.recoveries.fenced.len().saturating_sub(FENCED_LIMIT);

@@ -3,6 +3,7 @@
 //! [`Topology::apply`] must preserve them whatever it is asked for, so a violation is a bug in that function.
 
 use crate::{
+    codec,
     durability::LossConsent,
     topology::{EPOCHS_REMEMBERED, Shard, Topology},
 };
@@ -57,7 +58,9 @@ fn violation(topology: &Topology, shard: &Shard) -> Option<&'static str> {
         (in_sync.iter().all(|member| topology.is_alive(*member)), "in-sync members must be alive"),
         (successor.is_none_or(|node| replicas.contains(&node)), "the successor must be a replica"),
         (
-            primary.is_none() || eligible.is_empty() && *loss_consent == LossConsent::NotNeeded,
+            primary.is_none()
+                || (eligible.is_empty() || topology.supports(codec::JOURNAL))
+                    && *loss_consent == LossConsent::NotNeeded,
             "the state of a failover must end with it",
         ),
         (*changed <= topology.version, "the last change must not lie in the future"),

@@ -21,6 +21,7 @@ mod balance;
 pub mod capacity;
 pub mod change;
 pub mod codec;
+pub mod cold_start;
 pub mod council;
 pub mod directory;
 mod disk;
@@ -54,7 +55,9 @@ pub use capacity::{Capacity, DefaultLimit, MemoryLimit};
 pub use change::{Change, DirectiveEdit, Outcome, Refused, ShardChange, Step, Verdict};
 pub use council::{Configuration, Council, CouncilSettings, ProposeError, Transport};
 pub use directory::{Directory, Secret};
-pub use durability::{Durability, DurabilityEdit, LossConsent, MinReplicas, ReplicationMode};
+pub use durability::{
+    Durability, DurabilityEdit, Fsync, Journaling, LossConsent, MinReplicas, ReplicationMode,
+};
 pub use events::{Event, Events};
 pub use fatal::Fatal;
 pub use generation::Generation;

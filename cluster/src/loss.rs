@@ -50,6 +50,10 @@ pub enum Cause {
     DamagedSnapshot(NodeId),
     /// This node has left out keys when it loaded the shards.
     SkippedKeys(NodeId),
+    /// The shards continue from this node's append-only log, which is not known to have their last writes.
+    UnprovenJournal(NodeId),
+    /// The append-only log of this node is damaged, and no other copy was complete.
+    DamagedJournal(NodeId),
 }
 
 impl Cause {
@@ -81,6 +85,18 @@ impl Cause {
                 "lost all keys and started empty, because {} could not read the snapshot",
                 name(topology, &node)
             ),
+            Self::UnprovenJournal(node) => {
+                format!(
+                    "continued from the append-only log of {}, which may lack the last writes",
+                    name(topology, &node)
+                )
+            }
+            Self::DamagedJournal(node) => {
+                format!(
+                    "may have lost keys and writes, because the append-only log of {} is damaged",
+                    name(topology, &node)
+                )
+            }
             Self::SkippedKeys(node) => {
                 format!(
                     "lost keys that {} could not load from a snapshot; its log says why",
@@ -97,6 +113,7 @@ impl Cause {
     fn since_ms(self, topology: &Topology) -> Option<u64> {
         let noticed_ms = match self {
             Self::NoCopy | Self::DamagedSnapshot(_) | Self::SkippedKeys(_) => return None,
+            Self::UnprovenJournal(_) | Self::DamagedJournal(_) => return None,
             Self::OldSnapshot { time_ms } => return Some(time_ms),
             Self::StaleReplica(node) => *topology.out_of_sync.0.get(&node)?,
             Self::Unreplicated { primary } => topology.events.last_end(primary)?,

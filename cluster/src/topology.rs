@@ -308,7 +308,10 @@ pub struct Shard {
     /// The version of the topology that last changed this shard: what a request about it must rest on.
     pub changed: Version,
     /// While it has no primary: the nodes that were in sync when the last one was lost. No write was acknowledged since, so
-    /// a complete copy on one of them has all that `sync` mode has acknowledged, even under a later incarnation.
+    /// a complete copy on one of them has all that `sync` mode has acknowledged, even under a later incarnation. With the
+    /// append-only log, the last primary comes first.
+    ///
+    /// While it has a primary: the in-sync replicas that have died since its last [`Step::Proceed`](crate::Step::Proceed).
     #[serde(with = "Since::<{ codec::DURABILITY }>")]
     pub eligible: Vec<NodeId>,
     /// While it has no primary: whether it may lose acknowledged writes.

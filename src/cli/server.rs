@@ -142,6 +142,10 @@ options! {
 
     /// Data directory [default: ringfort-data]
     [NODE] "data-dir" data_dir "RINGFORT_DATA_DIR";
+    /// With yes, turns the cluster's append-only log on, so that data survives the loss of all nodes [default: no]
+    [NODE] "appendonly" appendonly "RINGFORT_APPENDONLY";
+    /// When that log is synced to disk: always, everysec or no [default: everysec]
+    [NODE] "appendfsync" appendfsync "RINGFORT_APPENDFSYNC";
     /// Event loops [default: one for each core but one, which is left to the cluster's own work]
     [NODE] "threads" threads "RINGFORT_THREADS";
     /// Memory for data, as in 512mb, 4gb or 75%; 0 means what the machine has free [default: 0]

@@ -17,6 +17,6 @@ pub mod control;
 
 use ringfort_commands::commands;
 use ringfort_node::{acl, bus, clients, config, node, telemetry, tls};
-use ringfort_replication::{replication, snapshots};
+use ringfort_replication::{journaling, replication, snapshots};
 use ringfort_runtime::{env, log, runtime};
 use ringfort_store::{dump, store};

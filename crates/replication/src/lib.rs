@@ -3,7 +3,8 @@
 //! # Main types
 //! - [`replication::source`] sends the logs of a primary, with a full sync where the log is not enough.
 //!   [`replication::sink`] applies them on a replica.
-//! - [`snapshots`] saves shards to disk and loads them. [`outlet`] is the PSYNC server.
+//! - [`snapshots`] saves shards to disk and loads them. [`journaling`] does the same for the append-only log.
+//! - [`outlet`] is the PSYNC server.
 //!
 //! # Invariants
 //! - A replica applies effects in the order of the log, so copies with the same epoch and offset hold the same data.
@@ -12,6 +13,7 @@
 //! # Boundaries
 //! This crate follows the topology and does not decide it. It knows nothing of sessions or of the routing of requests.
 
+pub mod journaling;
 pub mod outlet;
 pub mod replication;
 pub mod snapshots;

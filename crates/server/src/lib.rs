@@ -20,7 +20,7 @@ use ringfort_import::import;
 use ringfort_lua::scripting;
 use ringfort_net::net;
 use ringfort_node::{acl, bus, clients, config, node, pubsub, telemetry, tls};
-use ringfort_replication::{replication, snapshots};
+use ringfort_replication::{journaling, replication, snapshots};
 use ringfort_router::router;
 use ringfort_runtime::{env, log, runtime};
 use ringfort_store::store;

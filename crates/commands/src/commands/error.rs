@@ -39,6 +39,11 @@ pub enum CommandError {
     /// The shard has fewer in-sync replicas than `min-replicas-to-write`.
     #[error("NOREPLICAS Not enough good replicas to write.")]
     NoReplicas,
+    /// The primary cannot write its append-only log.
+    #[error(
+        "MISCONF Errors writing to the AOF file: the disk of a node is full or failing. Run 'ringfort doctor'."
+    )]
+    JournalFails,
     /// Any other text, its code included.
     #[error("{0}")]
     Other(Cow<'static, str>),

@@ -6,6 +6,7 @@
 
 mod classes;
 mod constants;
+mod journal;
 mod keyspace;
 
 use std::{
@@ -261,6 +262,7 @@ fn memory(out: &mut String, cx: &SessionCx<'_>, process: &Process) -> fmt::Resul
     lines!(out,
         "used_memory": used,
         "used_memory_human": human(used),
+        "mem_aof_buffer": cx.node.store.journal.unwritten_bytes(),
         "used_memory_rss": process.resident,
         "used_memory_rss_human": human(process.resident),
         "used_memory_peak": peak,
@@ -341,9 +343,8 @@ fn persistence(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result
         "rdb_last_load_keys_expired": loads.expired.load(Ordering::Relaxed),
         "rdb_last_load_keys_loaded": loads.loaded.load(Ordering::Relaxed),
         "shards_to_load": left,
-        "aof_enabled": 0,
-        "aof_rewrite_in_progress": 0,
     )?;
+    journal::write(out, cx)?;
     // Redis has no such line, since only its log says why a save has failed.
     figures.failed.map_or(Ok(()), |why| write!(out, "last_save_error:{}\r\n", why.replace(['\r', '\n'], " ")))
 }

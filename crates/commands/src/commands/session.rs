@@ -55,6 +55,11 @@ pub enum Later {
     LoadUsers(String),
     /// Writes all users into this file: ACL SAVE.
     SaveUsers(String),
+    /// Has append-only logs compacted: BGREWRITEAOF.
+    Compact {
+        /// Whether all nodes take part; otherwise only this one.
+        is_whole: bool,
+    },
     /// Writes the settings in force into the configuration file: CONFIG REWRITE.
     RewriteConfig,
     /// Sends a reply once other nodes have heard something, such as a subscription.

@@ -1,4 +1,4 @@
-//! SAVE and BGSAVE: snapshots on disk. A client of the client port has all nodes save, one of the cluster port this node
+//! SAVE, BGSAVE and BGREWRITEAOF. A client of the client port has all nodes save, one of the cluster port this node
 //! alone.
 
 use super::{
@@ -52,11 +52,16 @@ fn save(cx: &mut SessionCx<'_>, waits: bool) {
 
 const BGREWRITEAOF: Command = Command {
     name: "bgrewriteaof",
-    summary: "Not supported: there is no append-only file yet",
-    run: Run::Session(|_, _| {
-        Err(CommandError::other(
-            "ERR there is no append-only file yet; if a node fails, replicas on other nodes have its data",
-        ))
+    summary: "Begins to compact the append-only logs of all nodes",
+    complexity: "O(1)",
+    run: Run::Session(|cx, _| {
+        if cx.node.topology.load().fsync().is_none() {
+            return Err(CommandError::other(
+                "ERR there is no append-only file yet; turn it on with 'CONFIG SET appendonly yes'",
+            ));
+        }
+        cx.later = Some(Later::Compact { is_whole: cx.client.door == PortKind::Client });
+        Ok(())
     }),
     ..ADMIN
 };

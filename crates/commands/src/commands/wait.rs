@@ -45,6 +45,16 @@ pub static UNTIL_DURABLE: Command = Command {
     ..Command::BASE
 };
 
+/// `wait.synced disks shard epoch offset [shard epoch offset …]`: blocks until as many append-only logs have synced these positions,
+/// and replies with how many have. Those of replicas count only after the primary's. Since format 10.
+pub static UNTIL_SYNCED: Command = Command {
+    name: "wait.synced",
+    arity: -5,
+    flags: Flags::READONLY.and(Flags::REPEATABLE),
+    run: Run::Replicated,
+    ..Command::BASE
+};
+
 /// `wait.confirmed positions`: replies at once with those of the positions that all replicas have.
 pub static CONFIRMED: Command = Command {
     name: "wait.confirmed",

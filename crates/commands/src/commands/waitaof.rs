@@ -1,43 +1,55 @@
-//! WAITAOF. No node has an append-only file, so it behaves as in Redis with `appendonly no` on the primary and on all
-//! replicas: no write is ever reported as synced to disk.
+//! The declaration of WAITAOF. The router runs it where it may block.
 
 use ringfort_protocol::Args;
 
 use super::{Acl, Command, CommandError, Flags, Run, parse};
+use crate::node::Node;
 
-/// The reply: neither the primary nor any replica has synced the writes.
-pub const NOTHING_SYNCED: &[u8] = b"*2\r\n:0\r\n:0\r\n";
-
-/// The handler serves the cases that do not block, such as transactions and scripts.
+/// The handler serves transactions and scripts. Their own writes are not in any log yet, so it confirms nothing.
 pub(super) const WAITAOF: Command = Command {
     name: "waitaof",
     syntax: "local:int replicas:int milliseconds:int",
-    summary: "Reports that no append-only file has the writes of this connection; waits for the timeout if replicas are required",
+    summary: "Waits until the primaries and a number of replicas have synced all writes of this connection to disk",
     since: "7.2.0",
     arity: 4,
     flags: Flags::BLOCKING,
     acl: Acl::CONNECTION,
     run: Run::Session(|cx, args| {
-        timeout(args)?;
-        cx.out.extend(NOTHING_SYNCED.to_vec());
+        WaitAof::parse(cx.node, args)?;
+        cx.out.extend(WaitAof::reply(0));
         Ok(())
     }),
     ..Command::BASE
 };
 
-/// If this is a WAITAOF that blocks: for how many milliseconds; 0 means without limit.
-pub fn blocks_for(command: &Command, args: Args<'_>) -> Option<u64> {
-    if command.name == WAITAOF.name { timeout(args).ok().flatten() } else { None }
+/// The arguments of WAITAOF.
+#[derive(Clone, Copy, Debug)]
+pub struct WaitAof {
+    /// The number of disks that must have each write, beginning with its primary's.
+    pub disks: u64,
+    /// The timeout in milliseconds; 0 means none.
+    pub timeout_ms: u64,
 }
 
-/// Checks the arguments, and returns the timeout if any replica is required.
-fn timeout(args: Args<'_>) -> Result<Option<u64>, CommandError> {
-    let local = parse::within(args.at(1), 0..=1)?;
-    let replicas = parse::positive(args.at(2))?;
-    let millis = parse::timeout_millis(args.at(3))?;
-    if local > 0 {
-        let text = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
-        return Err(CommandError::other(text));
+impl WaitAof {
+    /// The arguments of a command, if it is a valid WAITAOF.
+    pub fn of(node: &Node, command: &Command, args: Args<'_>) -> Option<Self> {
+        if command.name == WAITAOF.name { Self::parse(node, args).ok() } else { None }
     }
-    Ok((replicas > 0).then_some(millis))
+
+    fn parse(node: &Node, args: Args<'_>) -> Result<Self, CommandError> {
+        let local = parse::within(args.at(1), 0..=1)?;
+        let replicas = parse::positive(args.at(2))? as u64;
+        let timeout_ms = parse::timeout_millis(args.at(3))?;
+        if local > 0 && node.topology.load().fsync().is_none() {
+            let text = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+            return Err(CommandError::other(text));
+        }
+        Ok(Self { disks: replicas + u64::from(local > 0 || replicas > 0), timeout_ms })
+    }
+
+    /// The reply if this many disks have the writes.
+    pub fn reply(disks: u64) -> Vec<u8> {
+        format!("*2\r\n:{}\r\n:{}\r\n", disks.min(1), disks.saturating_sub(1)).into_bytes()
+    }
 }

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::{
     Control, balancer,
     beats::Beats,
-    configure, promotion, reachability, saving, survey,
+    cold_start, configure, reachability, saving, survey,
     transport::{self, Ask, Told},
     tunnels,
 };
@@ -36,6 +36,8 @@ const GREETING_LIMIT: Duration = Duration::from_secs(2);
 pub struct Served {
     /// The node, once it has its shards.
     pub node: Arc<OnceLock<Arc<Node>>>,
+    /// Whether the node was started with the files of an append-only log.
+    pub has_journal: bool,
     /// The way to the beat thread, once that runs.
     pub beats: Arc<OnceLock<Arc<Beats>>>,
     /// The state of the control thread, once that runs.
@@ -146,9 +148,9 @@ impl Served {
                 {
                     return;
                 }
-                Ok(Ask::Seal(shards)) => Told::Sealed(match self.node.get() {
-                    Some(node) => promotion::report_copies(node, &shards),
-                    None => shards.into_iter().map(|(shard, _)| (shard, None)).collect(),
+                Ok(Ask::Seal(shards)) => cold_start::answer(match self.node.get() {
+                    Some(node) => cold_start::report(node, &shards).await,
+                    None => cold_start::report_before_start(&shards, self.has_journal),
                 }),
                 // A password that was set for the whole cluster comes with the topology.
                 Ok(Ask::HasPassword) => Told::HasPassword(match self.node.get() {

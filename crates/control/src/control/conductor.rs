@@ -22,7 +22,7 @@ use ringfort_cluster::{
 };
 
 use super::{
-    events,
+    events, journal,
     repair_cost::RepairCost,
     restoring::Restoring,
     survey::{Spaces, Survey},
@@ -48,6 +48,8 @@ struct Basis {
     surveyed: u64,
     /// The nodes that get no primaries because they keep failing.
     held_back: BTreeSet<NodeId>,
+    /// The nodes that give up their primaries because their journal fails.
+    failing: BTreeSet<NodeId>,
 }
 
 /// Steps that give shards a primary.
@@ -136,10 +138,14 @@ impl Conductor {
             tracing::debug!(%error, "could not update the Raft membership to match the topology");
         }
         let (spaces, surveyed) = self.survey.latest(now);
+        let failing = journal::failing_nodes(&self.node, &topology);
+        if journal::must_replace(&topology, &failing) {
+            gone.extend(&failing);
+        }
         let absent = self.to_replace(&topology, gone, now);
         let expected = self.expected_back(&topology, &absent, now);
         let held_back = flapping::held_back(&topology, self.node.clock.wall_ms());
-        let seen = Basis { version: topology.version, absent, expected, surveyed, held_back };
+        let seen = Basis { version: topology.version, absent, expected, surveyed, held_back, failing };
         let mut steps = Vec::new();
         if self.settled.as_ref() != Some(&seen) {
             let mut room = Room::new(&spaces);
@@ -147,6 +153,7 @@ impl Conductor {
                 repair::plan(&topology, &seen.absent, &seen.expected, &spaces);
             self.announce_delay(&topology, &awaited);
             flapping::withhold_primaries(&topology, &seen.held_back, &mut wanted);
+            journal::move_primaries(&topology, &seen.failing, &mut wanted);
             steps = Self::placement(&topology, &wanted, &mut room);
             self.count_evictions(&topology, &wanted, &steps, &spaces);
             self.copies_left = progress(&topology, &wanted).moves_left > 0;

@@ -82,6 +82,7 @@ fn format_of(name: &str, value: &str) -> u8 {
         "latency-tracking" if value == Tracking::Sampled.name() => codec::SAMPLED_TRACKING,
         "maxmemory-policy" if Policy::from_name(value).is_some_and(Policy::is_lrm) => codec::RETENTION,
         KEY_CLASSES | "repair-delay" => codec::RETENTION,
+        "auto-aof-rewrite-percentage" | "auto-aof-rewrite-min-size" => codec::JOURNAL,
         _ => codec::FIRST,
     }
 }
@@ -130,7 +131,7 @@ impl Control {
         Ok("OK".into())
     }
 
-    /// Sets the replication mode, or the number of replicas that a write needs.
+    /// Sets the replication mode, the number of replicas that a write needs, or the append-only log.
     pub(super) async fn set_durability(&self, edit: DurabilityEdit) -> Result<String, String> {
         let version = self.decide(Change::SetDurability(edit)).await?;
         self.applied_everywhere(version).await?;

@@ -30,6 +30,8 @@ pub enum Cause {
     Isolated,
     /// See [`Condition::TcpUnreachable`].
     TcpUnreachable,
+    /// See [`Condition::JournalFails`].
+    JournalFails,
     /// See [`Condition::TcpRelayed`].
     TcpRelayed,
     /// See [`Condition::UdpBlocked`].
@@ -44,9 +46,10 @@ pub enum Cause {
 
 impl Cause {
     /// All causes.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Isolated,
         Self::TcpUnreachable,
+        Self::JournalFails,
         Self::TcpRelayed,
         Self::UdpBlocked,
         Self::NameLookupFails,
@@ -62,6 +65,7 @@ impl Cause {
             Condition::TcpRelayed(peer) => (Self::TcpRelayed, Some(peer)),
             Condition::UdpBlocked(peer) => (Self::UdpBlocked, Some(peer)),
             Condition::NameLookupFails(peer) => (Self::NameLookupFails, Some(peer)),
+            Condition::JournalFails => (Self::JournalFails, None),
             Condition::SlowDisk => (Self::SlowDisk, None),
             Condition::Flapping => (Self::Flapping, None),
         }
@@ -75,6 +79,7 @@ impl Cause {
             Self::TcpRelayed => "tcp-relayed",
             Self::UdpBlocked => "udp-blocked",
             Self::NameLookupFails => "name-lookup-fails",
+            Self::JournalFails => "aof-fails",
             Self::SlowDisk => "slow-disk",
             Self::Flapping => "flapping",
         }
@@ -87,6 +92,7 @@ impl Cause {
             Self::TcpRelayed => format!("TCP from {observers} to {node} fails; another node relays it"),
             Self::UdpBlocked => format!("UDP between {node} and {observers} is blocked; heartbeats use TCP"),
             Self::NameLookupFails => format!("name look-ups (DNS) for {node} fail on {observers}"),
+            Self::JournalFails => format!("{node} cannot write its append-only log"),
             Self::SlowDisk => format!("the disk of {node} is slow, which delays elections and failover"),
             Self::Flapping => {
                 format!("{node} keeps failing; it gets primaries again once it has been stable for a while")

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ringfort_cluster::{Change, ShardId, Topology, codec, events::Kind, loss::Cause};
+use ringfort_cluster::{Change, ShardId, Topology, codec, cold_start::Origin, events::Kind, loss::Cause};
 
 use super::{Control, events};
 use crate::{node::Node, store::Role};
@@ -30,7 +30,11 @@ pub(super) fn find_discarded_writes(node: &Node, next: &Topology) {
     for ((id, new), old) in next.shards().zip(&known.shards).filter(|((_, new), old)| new.epoch > old.epoch) {
         let Some(shard) = node.store.try_lock(id) else { continue };
         let core = &shard.core;
-        if core.role != Role::Absent && new.has_discarded(core.epoch, core.log.end()) {
+        // A recovered copy may also have writes that were never acknowledged.
+        if core.role != Role::Absent
+            && core.origin() == Origin::Memory
+            && new.has_discarded(core.epoch, core.log.end())
+        {
             // A primary that has failed is the last of the holders.
             let primary = old.primary.map(|primary| primary.node).or(old.replicas.last().copied());
             node.losses.report_discarded(id, core.epoch, primary);

@@ -11,6 +11,7 @@ pub mod balancer;
 pub mod beats;
 pub mod bus;
 mod capacity;
+mod cold_start;
 pub mod conductor;
 pub mod configure;
 pub mod cross_shard;
@@ -20,6 +21,7 @@ mod dropped_copies;
 pub mod events;
 mod handover;
 pub mod inspect;
+mod journal;
 mod links;
 pub mod loss;
 mod lost_data;
@@ -49,8 +51,8 @@ use std::{
 };
 
 use ringfort_cluster::{
-    Change, Directives, DurabilityEdit, MemoryLimit, NodeInfo, ProposeError, Refused, ShardChange, ShardId,
-    Topology, Verdict, Version,
+    Change, Directives, DurabilityEdit, Fsync, MemoryLimit, NodeInfo, ProposeError, Refused, ShardChange,
+    ShardId, Topology, Verdict, Version,
     council::{Council, JoinError},
     directory::Directory,
     lease::{
@@ -97,7 +99,7 @@ pub enum What {
     Directives(Directives),
     /// Every shard is to have this number of replicas.
     Replicas(u8),
-    /// The replication mode, or the number of replicas that a write needs, is to change.
+    /// The replication mode, the number of replicas that a write needs, or the append-only log is to change.
     Durability(DurabilityEdit),
     /// This node's `maxmemory` has changed. The value, if any, is the new limit of nodes that have none of their own.
     Limit(Option<MemoryLimit>),
@@ -105,6 +107,11 @@ pub enum What {
     Users(Edit),
     /// This is to be the slot rule.
     SlotRule(String, configure::Search),
+    /// Append-only logs are to be compacted.
+    Compact {
+        /// Whether all nodes take part; otherwise only this one.
+        is_whole: bool,
+    },
     /// A snapshot is to be saved.
     Save {
         /// Whether all nodes take part; otherwise only this one.
@@ -136,6 +143,10 @@ pub struct Start {
     pub tell: watch::Sender<Version>,
     /// What replication asks of the council.
     pub from_replication: mpsc::UnboundedReceiver<Vec<ShardChange>>,
+    /// The threads of the journal.
+    pub journal: crate::journaling::Threads,
+    /// The policy of the append-only log, if the node was started with `appendonly yes`.
+    pub fsync: Option<Fsync>,
     /// What clients ask.
     pub commands: mpsc::UnboundedReceiver<Command>,
 }
@@ -208,6 +219,10 @@ pub fn start(start: Start) -> Arc<Control> {
     tasks::control("samples", Arc::clone(&control).take_samples());
     tasks::control("fencing", Arc::clone(&control).enforce_fence());
     tasks::control("generation", Arc::clone(&control).announce_generation());
+    tasks::control("journal", Arc::clone(&control).watch_journal(start.journal));
+    if let Some(fsync) = start.fsync {
+        tasks::control("appendonly", Arc::clone(&control).require_journal(fsync));
+    }
     tasks::control("gate", start_serving(Arc::clone(&control)));
     control
 }
@@ -458,6 +473,7 @@ impl Control {
                     What::Limit(default_limit) => this.publish_limit(default_limit).await,
                     What::Users(edit) => this.edit_users(edit, Directives::default()).await,
                     What::SlotRule(text, search) => this.set_slot_rule(text, search).await,
+                    What::Compact { is_whole } => this.compact_journals(is_whole).await,
                     What::Save { is_whole, waits } => this.save(is_whole, waits).await,
                 });
             });

@@ -2,7 +2,7 @@
 //!
 //! It asks every living holder, in sync or not, and promotes the most advanced copy of the current history. So a write
 //! survives as long as one holder that has it answers. In `sync` mode, only a copy that is known to have all acknowledged
-//! writes is promoted, unless an operator has accepted the loss.
+//! writes is promoted, unless an operator has accepted the loss. [`cold_start`] adds the rules for append-only logs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,12 +12,15 @@ use std::{
 use futures_util::future::join_all;
 use ringfort_cluster::{
     Epoch, Member, NodeId, Offset, Shard, ShardChange, ShardId, Step, Topology,
+    cold_start::Origin,
+    loss::Cause,
     placement::{Placement, place},
 };
 
 use super::{
+    cold_start::{self, Report, Verdict},
     conductor::{Conductor, Promotions},
-    restoring::Restoring,
+    restoring::{Finding, Restoring},
     transport::{self, Ask},
 };
 use crate::{
@@ -32,7 +35,7 @@ const SEAL_LIMIT: Duration = Duration::from_millis(150);
 const REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// What holders have reported of their copies. `None`: nothing yet, since a command runs on the shard.
-type Told = BTreeMap<(ShardId, NodeId), Option<LogPosition>>;
+type Told = BTreeMap<(ShardId, NodeId), Option<Report>>;
 
 /// A complete copy that could be promoted. The fields are in the order of their precedence, and the greatest copy is best.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,17 +96,50 @@ impl Conductor {
         let wanted = place(topology, &BTreeSet::new());
         let patience = Duration::from_millis(topology.settings.orphan_timeout_ms.into());
         let mut steps = Vec::new();
-        let mut lost = Vec::new();
+        let (mut lost, mut findings) = (Vec::new(), BTreeMap::new());
+        if topology.fsync().is_some() {
+            self.restoring.configure(&self.node, topology);
+        }
         for (id, shard) in orphans {
             let holders: Vec<Member> =
                 shard.replicas.iter().filter_map(|node| topology.alive(node)).collect();
-            let has_told = |node: &NodeId| told.get(&(id, *node)).is_some_and(Option::is_some);
+            let report = |node: &NodeId| told.get(&(id, *node)).copied().flatten();
+            let has_told = |node: &NodeId| report(node).is_some();
+            let origin = |node: &NodeId| report(node).map(|report| report.origin).unwrap_or_default();
             let is_busy = |member: &Member| told.get(&(id, member.node)) == Some(&None);
-            let candidates: Vec<Candidate> = holders
+            let mut candidates: Vec<Candidate> = holders
                 .iter()
                 .filter_map(|member| Some(Candidate::new(shard, *member, copy(&told, id, member)?)))
-                .filter(|copy| !topology.forbids_loss(shard) || copy.is_lossless(shard))
                 .collect();
+            let is_proven = |copy: &Candidate| match origin(&copy.member.node) {
+                origin if origin == Origin::Memory || shard.is_in_sync(copy.member) => {
+                    copy.is_lossless(shard)
+                }
+                origin => topology.is_lossless_copy(shard, copy.member.node, origin, (copy.epoch, copy.end)),
+            };
+            let proven_end = candidates.iter().filter(|copy| is_proven(copy)).map(|copy| copy.end).min();
+            let is_recovered = |copy: &Candidate| origin(&copy.member.node) != Origin::Memory;
+            // A recovered copy that extends a lossless one is promoted instead, or it would need a full sync.
+            let is_lossless = |copy: &Candidate| {
+                is_proven(copy)
+                    || is_recovered(copy)
+                        && copy.is_undiverged
+                        && proven_end.is_some_and(|end| copy.end > end)
+            };
+            let mut forbids_loss = topology.forbids_loss(shard);
+            if topology.fsync().is_some() && proven_end.is_none() {
+                let waited = Duration::from_nanos(now - *self.orphaned_since.entry(id).or_insert(now));
+                let is_overdue = |node: &NodeId| {
+                    waited > self.restoring.wait_for(node, candidates.is_empty() && !topology.is_sync())
+                };
+                match cold_start::decide(topology, shard, report, is_overdue) {
+                    Verdict::Wait => continue,
+                    verdict => forbids_loss = verdict == Verdict::NeedsConsent,
+                }
+            }
+            candidates.retain(|copy| {
+                is_lossless(copy) || !forbids_loss && (proven_end.is_none() || !is_recovered(copy))
+            });
             let sealed: Vec<Member> =
                 candidates.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.member).collect();
             let waited =
@@ -117,6 +153,17 @@ impl Conductor {
                 true => candidates.iter().filter(|copy| copy.is_in_sync).min(),
                 false => candidates.iter().max(),
             };
+            let damaged = shard.replicas.iter().copied().find(|node| origin(node) == Origin::Damaged);
+            let finding = match (best, damaged) {
+                (Some(best), _) if is_recovered(best) && is_lossless(best) => Some(Finding::Lossless),
+                _ if proven_end.is_some() => None,
+                _ if forbids_loss => Some(Finding::NeedsConsent),
+                (Some(best), _) if is_recovered(best) && origin(&best.member.node) != Origin::Damaged => {
+                    Some(Finding::Lossy(Cause::UnprovenJournal(best.member.node)))
+                }
+                (_, damaged) => damaged.map(|node| Finding::Lossy(Cause::DamagedJournal(node))),
+            };
+            findings.extend(finding.map(|finding| (id, finding)));
             let step = match best {
                 Some(_) if is_incomplete && waited < if lacks_in_sync { patience } else { REPORT_GRACE } => {
                     None
@@ -128,7 +175,8 @@ impl Conductor {
                     }
                     // A shard that waits for a snapshot comes by here on every turn.
                     if sealed.is_empty()
-                        && !topology.forbids_loss(shard)
+                        && !forbids_loss
+                        && !is_recovered(best)
                         && !self.orphaned_since.contains_key(&id)
                     {
                         tracing::warn!(shard = %id, to = %best.member, epoch = %best.epoch, offset = %best.end,
@@ -150,7 +198,7 @@ impl Conductor {
             steps.extend(step.map(|step| ShardChange { shard: id, based_on: topology.version, step }));
         }
         let heir = |id: ShardId| heir(topology, topology.shard(id), &wanted[usize::from(id.0)]);
-        self.restore(topology, steps, &lost, |id, member| copy(&told, id, member), heir, now).await
+        self.restore(topology, steps, &lost, &findings, |id, member| copy(&told, id, member), heir, now).await
     }
 
     /// Asks all living holders at the same time to seal their copies, and how far these reach.
@@ -165,11 +213,15 @@ impl Conductor {
         let answers = join_all(asks.into_iter().map(|(id, ask)| async move {
             let asked: Vec<ShardId> = ask.iter().map(|(shard, _)| *shard).collect();
             if id == self.node.id {
-                return Some((id, asked, report_copies(&self.node, &ask)));
+                return Some((id, asked, cold_start::report(&self.node, &ask).await));
             }
             let address = &topology.nodes.get(&id)?.info.address;
             match self.calls.ask(Some(id), address, &Ask::Seal(ask), SEAL_LIMIT).await {
-                Ok(transport::Told::Sealed(copies)) => Some((id, asked, copies)),
+                Ok(transport::Told::Sealed(copies)) => {
+                    let report = |(shard, position)| (shard, Report { position, origin: Origin::Memory });
+                    Some((id, asked, copies.into_iter().map(report).collect()))
+                }
+                Ok(transport::Told::Recovered(reports)) => Some((id, asked, reports)),
                 Ok(_) => None,
                 Err(error) => {
                     tracing::debug!(node = %id, %error, "a failover candidate did not report its log positions");
@@ -188,13 +240,13 @@ impl Conductor {
 
 /// Fences this node's copies of these shards, and returns their positions. A node that has retired reports none, so the
 /// failover waits for its exit: it would never serve the shards, and its last snapshot would not have them.
-pub(super) fn report_copies(node: &Node, shards: &[(ShardId, Epoch)]) -> Vec<(ShardId, LogPosition)> {
+pub(super) fn report_copies(node: &Node, shards: &[(ShardId, Epoch)]) -> Vec<(ShardId, LogPosition, Origin)> {
     if node.lease.is_retired() { Vec::new() } else { roles::seal(node, shards) }
 }
 
 /// The complete copy that a member has reported.
 fn copy(told: &Told, id: ShardId, member: &Member) -> Option<(Epoch, Offset)> {
-    told.get(&(id, member.node)).copied().flatten().flatten()
+    told.get(&(id, member.node)).copied().flatten()?.position
 }
 
 /// The node on which a shard starts empty: where it is wanted, else any node that may hold data and is not about to stop.
@@ -214,7 +266,7 @@ mod tests {
     #[test]
     fn a_node_that_has_retired_offers_no_copy_for_a_failover() {
         let (node, asked) = (node(), [(ShardId(0), Epoch(1))]);
-        assert_eq!(report_copies(&node, &asked), [(ShardId(0), Some((Epoch(1), Offset(0))))]);
+        assert_eq!(report_copies(&node, &asked), [(ShardId(0), Some((Epoch(1), Offset(0))), Origin::Memory)]);
         node.lease.retire();
         assert_eq!(report_copies(&node, &asked), []);
     }

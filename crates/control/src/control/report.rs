@@ -84,7 +84,7 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         maxclients: settings.maxclients,
         most_clients: node.config.most_clients(),
         is_open: !settings.protected_mode && anybody.is_on && anybody.needs_no_password,
-        never_saves: settings.save.is_empty(),
+        never_saves: settings.save.is_empty() && !settings.durability.journal.is_on,
         has_old_secret: !settings.cluster_secret_old.is_empty(),
         certificate: certificate_left(node),
         skews_ms: beats.skews().into_iter().map(|(node, skew)| (node.to_string(), skew)).collect(),

@@ -82,6 +82,17 @@ enum Source {
     Nothing,
 }
 
+/// What the reports of its holders show about a shard, beyond the position of its best copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// That copy is from an append-only log, and has all acknowledged writes.
+    Lossless,
+    /// Unless a snapshot is better, the shard may lose writes for this reason.
+    Lossy(Cause),
+    /// The shard must not lose writes without the consent of an operator.
+    NeedsConsent,
+}
+
 /// A shard for which a snapshot may be the best source.
 struct Orphan {
     id: ShardId,
@@ -184,11 +195,13 @@ impl Conductor {
     /// the given time. Returns the steps to propose.
     ///
     /// `copy` gives the epoch and offset that a holder has reported, and `heir` the node on which a shard starts empty.
+    #[expect(clippy::too_many_arguments, reason = "they are the result of one round of reports")]
     pub(super) async fn restore(
         &mut self,
         topology: &Topology,
         promotions: Vec<ShardChange>,
         lost: &[(ShardId, &Shard, u64)],
+        findings: &BTreeMap<ShardId, Finding>,
         copy: impl Fn(ShardId, &Member) -> Option<(Epoch, Offset)>,
         heir: impl Fn(ShardId) -> Option<Member>,
         now: u64,
@@ -212,7 +225,8 @@ impl Conductor {
                 continue;
             }
             let position = copy(id, &to).map(|(epoch, offset)| Position::of_copy(shard, epoch, offset));
-            let is_stale = !shard.is_in_sync(to) || matches!(change.step, Step::PromoteCopy { .. });
+            let is_stale = (!shard.is_in_sync(to) || matches!(change.step, Step::PromoteCopy { .. }))
+                && findings.get(&id) != Some(&Finding::Lossless);
             match position.filter(|at| is_stale || self.node.snapshots.is_ahead_of(id, *at)) {
                 Some(position) => {
                     let waited = waited(*self.orphaned_since.entry(id).or_insert(now));
@@ -232,9 +246,14 @@ impl Conductor {
         for Orphan { id, copy, waited } in orphans {
             let shard = topology.shard(id);
             let source = self.restoring.source(topology, id, copy.as_ref().map(|copy| copy.0), waited);
-            let cause = self.restoring.loss(topology, id, &source, copy.as_ref());
+            let finding = findings.get(&id).copied();
+            let cause = match (&source, finding) {
+                (_, Some(Finding::Lossless)) => None,
+                (Source::Nothing, Some(Finding::Lossy(cause))) => Some(cause),
+                _ => self.restoring.loss(topology, id, &source, copy.as_ref()),
+            };
             let step = match source {
-                _ if copy.is_none() && topology.forbids_loss(shard) && cause.is_some() => {
+                _ if finding == Some(Finding::NeedsConsent) && cause.is_some() => {
                     (shard.loss_consent == LossConsent::NotNeeded).then_some(Step::AwaitConsent)
                 }
                 Source::Node { on, snapshot } => {
@@ -269,7 +288,7 @@ impl Conductor {
 }
 
 impl Restoring {
-    fn configure(&mut self, node: &Node, topology: &Topology) {
+    pub(super) fn configure(&mut self, node: &Node, topology: &Topology) {
         const WAIT: &str = "snapshot-wait";
         let settings = node.config.load();
         let is_set = settings.given.contains(&WAIT) || topology.directives.0.contains_key(WAIT);
@@ -278,7 +297,13 @@ impl Restoring {
         self.stopped.retain(|id| stays(topology, id));
         self.stopped.extend(stopped_nodes(topology));
         self.wait = Duration::from_secs(settings.snapshot_wait.into());
-        self.wait_after_stop = if self.saves_at_stop && !is_set { WAIT_AFTER_STOP } else { self.wait };
+        let keeps_data = self.saves_at_stop || topology.fsync().is_some();
+        self.wait_after_stop = if keeps_data && !is_set { WAIT_AFTER_STOP } else { self.wait };
+    }
+
+    /// How long shards wait for an absent node. `has_only_copy` says that they would otherwise start empty.
+    pub(super) fn wait_for(&self, node: &NodeId, has_only_copy: bool) -> Duration {
+        if has_only_copy || self.stopped.contains(node) { self.wait_after_stop } else { self.wait }
     }
 
     /// Asks the living nodes that have not answered yet which snapshots they keep.
@@ -330,8 +355,9 @@ impl Restoring {
     fn source(&self, topology: &Topology, id: ShardId, copy: Option<Position>, waited: Duration) -> Source {
         let shard = topology.shard(id);
         let is_awaited = |node: &NodeId| {
-            let wait = if self.stopped.contains(node) { self.wait_after_stop } else { self.wait };
-            waited <= wait && topology.nodes.contains_key(node) && self.kept_by(topology, node).is_none()
+            waited <= self.wait_for(node, false)
+                && topology.nodes.contains_key(node)
+                && self.kept_by(topology, node).is_none()
         };
         let mut best = Source::Nothing;
         for (manifest, file, section) in manifest::newest_first(self.manifests.values(), id.0) {

@@ -72,12 +72,15 @@ impl Control {
         let has_save_points = !self.node.config.load().save.is_empty();
         let saves = lock(&self.node.snapshots.saves_at_end).unwrap_or(has_save_points);
         let topology = self.council.topology().load_full();
+        let is_journaled = self.close_journal().await;
         let result = match saves {
             true => self.save_last(self.shards_to_save(&topology, stopped)).await,
+            false if is_journaled => Ok(()),
             false => self.check_handed_over(&topology, stopped.outcome),
         };
         // The event also tells the controller not to expect a snapshot from this node: see `restoring`.
         let event = match &result {
+            _ if is_journaled => None,
             Err(why) => Some(format!("stops with data loss: {why}")),
             Ok(()) if has_save_points && !saves && self.only_copies(&topology).next().is_some() => {
                 Some("stops by SHUTDOWN NOSAVE with the only copy of some shards".into())

@@ -97,6 +97,8 @@ pub enum Told {
     Load(load::Report),
     /// The answer about a topic as JSON, or why there is none.
     Inspected(Result<String, String>),
+    /// In place of [`Told::Sealed`], if any copy is from an append-only log. Since format 10.
+    Recovered(Vec<(ShardId, super::cold_start::Report)>),
 }
 
 /// The way to other nodes.

@@ -15,7 +15,8 @@ use crate::{
 };
 
 impl EventLoop {
-    /// Makes a change: all of it, or nothing. A new `maxmemory` stays in force even if it cannot be saved or shared.
+    /// Makes a change: all of it, or nothing. A new `maxmemory` stays in force even if it cannot be saved or shared, and
+    /// the settings of the append-only log even if the others fail.
     pub(super) async fn configure(self: &Rc<Self>, plan: Plan) -> Result<(), CommandError> {
         let refused = |text: String| CommandError::made(format!("ERR CONFIG SET failed - {text}"));
         if let Some(rule) = plan.slot_rule {
@@ -23,7 +24,7 @@ impl EventLoop {
             return set.map_err(|why| CommandError::made(format!("ERR {}", Refused::bad("slot-rule", &why))));
         }
         if let Some(edit) = plan.durability {
-            return self.ask(What::Durability(edit)).await.map(drop).map_err(refused);
+            self.ask(What::Durability(edit)).await.map_err(refused)?;
         }
         if let Some(replicas) = plan.replicas {
             return self.ask(What::Replicas(replicas)).await.map(drop).map_err(refused);

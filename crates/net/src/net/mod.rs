@@ -634,15 +634,10 @@ impl EventLoop {
                 });
             }
             Later::Save { is_whole, waits } => {
-                let saved = self.ask(control::What::Save { is_whole, waits }).await;
-                match saved {
-                    Ok(text) => {
-                        let reply = format!("+{text}\r\n").into_bytes();
-                        return self
-                            .with_router(|router| router.complete(origin, reply, LogPositions::new()));
-                    }
-                    Err(why) => Err(CommandError::made(format!("ERR {why}"))),
-                }
+                return self.reply_with_status(origin, control::What::Save { is_whole, waits }).await;
+            }
+            Later::Compact { is_whole } => {
+                return self.reply_with_status(origin, control::What::Compact { is_whole }).await;
             }
             Later::Transfer(_) if self.bus.requires_tls() => Err(targets::NO_TLS),
             Later::Transfer(transfer) => {
@@ -713,6 +708,16 @@ impl EventLoop {
             self.deadline.notify_one();
         }
         result
+    }
+
+    /// Replies to a client with the answer of the control thread.
+    async fn reply_with_status(self: &Rc<Self>, origin: ReplyTo, what: control::What) {
+        let mut reply = Reply::default();
+        match self.ask(what).await {
+            Ok(text) => reply.simple(&text),
+            Err(why) => reply.error(&CommandError::made(format!("ERR {why}"))),
+        }
+        self.with_router(|router| router.complete(origin, reply.into_bytes(), LogPositions::new()));
     }
 
     /// Carries out one output of the router. `ran` says whether replies rely on this node's lease.
@@ -832,6 +837,7 @@ impl EventLoop {
             link.flush(&mut router, peer);
         }
         if self.has_logged.take() {
+            self.node.store.journal.flush();
             self.shipper.try_ship();
         }
         self.account_router(&router, spare.bytes());

@@ -735,8 +735,21 @@ pub static DIRECTIVES: &[Directive] = &[
             Ok(())
         },
     },
-    fixed!("appendonly", "no"),
-    fixed!("appendfsync", "everysec"),
+    Directive {
+        name: super::INITIAL_SAVE,
+        aliases: &[],
+        when: When::Start,
+        scope: Scope::Node,
+        print: |settings| settings.initial_save.print(),
+        parse: |settings, text| {
+            settings.initial_save = SavePoints::parse(text)?;
+            Ok(())
+        },
+    },
+    durability::APPEND_ONLY_DIRECTIVE,
+    durability::FSYNC_DIRECTIVE,
+    number!("auto-aof-rewrite-percentage", integer, rewrite_percentage, 0..=INT),
+    number!("auto-aof-rewrite-min-size", size, rewrite_min_size, 0..=i64::MAX),
     Directive {
         name: "notify-keyspace-events",
         aliases: &[],

@@ -1,15 +1,17 @@
-//! The directives `replication-mode` and `min-replicas-to-write`. Their values are part of the topology.
+//! The directives `replication-mode`, `min-replicas-to-write`, `appendonly` and `appendfsync`. Their values are part of the topology.
 
-use ringfort_cluster::{DurabilityEdit, MinReplicas, ReplicationMode};
+use ringfort_cluster::{DurabilityEdit, Fsync, MinReplicas, ReplicationMode};
 
 use super::{
     Settings,
     directives::{Directive, Scope, When, find},
-    value::integer,
+    value::{integer, word, yes_or_no},
 };
 
 const MODE: &str = "replication-mode";
 const MIN: &str = "min-replicas-to-write";
+const APPEND_ONLY: &str = "appendonly";
+const FSYNC: &str = "appendfsync";
 
 pub(super) const MODE_DIRECTIVE: Directive = Directive {
     name: MODE,
@@ -43,17 +45,45 @@ pub(super) const MIN_DIRECTIVE: Directive = Directive {
     },
 };
 
-/// Whether a name is one of the two directives.
+pub(super) const APPEND_ONLY_DIRECTIVE: Directive = Directive {
+    name: APPEND_ONLY,
+    print: |settings| word(settings.durability.journal.is_on),
+    parse: |settings, text| {
+        settings.durability.journal.is_on = yes_or_no(text)?;
+        Ok(())
+    },
+    ..MODE_DIRECTIVE
+};
+
+pub(super) const FSYNC_DIRECTIVE: Directive = Directive {
+    name: FSYNC,
+    print: |settings| settings.durability.journal.fsync.name().into(),
+    parse: |settings, text| {
+        let fsync = Fsync::from_name(text);
+        settings.durability.journal.fsync =
+            fsync.ok_or("argument(s) must be one of the following: everysec, always, no")?;
+        Ok(())
+    },
+    ..MODE_DIRECTIVE
+};
+
+/// Whether a name is one of these directives.
 pub(super) fn is_named(name: &str) -> bool {
-    find(name).is_some_and(|directive| [MODE, MIN].contains(&directive.name))
+    find(name).is_some_and(|directive| [MODE, MIN].contains(&directive.name) || is_of_journal(directive))
 }
 
-/// Adds the value that one of the two directives has in `changed` to an edit.
+/// Whether a directive is `appendonly` or `appendfsync`.
+pub(super) fn is_of_journal(directive: &Directive) -> bool {
+    [APPEND_ONLY, FSYNC].contains(&directive.name)
+}
+
+/// Adds the value that one of these directives has in `changed` to an edit.
 pub(super) fn add_to(edit: &mut DurabilityEdit, directive: &Directive, changed: &Settings) {
-    if directive.name == MODE {
-        edit.mode = Some(changed.durability.mode);
-    } else {
-        edit.min_replicas = Some(changed.durability.min_replicas);
+    match directive.name {
+        MODE => edit.mode = Some(changed.durability.mode),
+        MIN => edit.min_replicas = Some(changed.durability.min_replicas),
+        APPEND_ONLY => edit.append_only = Some(changed.durability.journal.is_on),
+        _ => edit.fsync = Some(changed.durability.journal.fsync),
     }
 }
 

@@ -64,6 +64,9 @@ use crate::{
 /// replica must not begin to follow its old primary.
 pub const SOURCE: &str = "replicaof";
 
+/// The directive whose value at the founding becomes the cluster's default of `save`.
+pub const INITIAL_SAVE: &str = "initial-save";
+
 /// The name of the directive for [`Settings::key_classes`].
 pub const KEY_CLASSES: &str = "key-classes";
 
@@ -189,6 +192,12 @@ pub struct Settings {
     pub shutdown_timeout: u32,
     /// Seconds for which a stopped node is awaited if rebuilding its replicas would evict keys.
     pub repair_delay: u32,
+    /// The default of `save` in a cluster that this node founds.
+    pub initial_save: SavePoints,
+    /// The obsolete data at which the append-only log is compacted, in percent of the live data; 0 means never.
+    pub rewrite_percentage: u32,
+    /// The least obsolete data at which it is compacted, in bytes.
+    pub rewrite_min_size: u64,
     /// What clients may leave unread.
     pub output_limits: OutputLimits,
     /// What a client may send.
@@ -326,6 +335,9 @@ impl Default for Settings {
             snapshot_wait: 30,
             shutdown_timeout: 300,
             repair_delay: 300,
+            initial_save: SavePoints::default(),
+            rewrite_percentage: 100,
+            rewrite_min_size: 64 << 20,
             events: Classes::default(),
             output_limits: OutputLimits::default(),
             enable_debug_command: Allowed::No,
@@ -606,7 +618,13 @@ impl Config {
             match directive.scope {
                 Scope::Node => plan.of_node.push(((*name).into(), (*text).into())),
                 Scope::Cluster => _ = plan.of_cluster.insert(directive.name.into(), value),
-                Scope::Always if pairs.iter().all(|(name, _)| durability::is_named(name)) => {
+                // `CONFIG SET appendonly no` also works during an upgrade, and without a quorum.
+                Scope::Always
+                    if durability::is_of_journal(directive) && value == (directive.print)(&self.load()) => {}
+                Scope::Always
+                    if durability::is_of_journal(directive)
+                        || pairs.iter().all(|(name, _)| durability::is_named(name)) =>
+                {
                     durability::add_to(plan.durability.get_or_insert_default(), directive, &changed);
                 }
                 // Tools that apply a whole configuration repeat the value in force.
@@ -646,6 +664,10 @@ impl Config {
             };
             if let Err(why) = (directive.parse)(&mut settings, text) {
                 tracing::error!(name, why, "the cluster has a setting that this node cannot apply");
+            }
+            if *name == INITIAL_SAVE && !settings.given.contains(&"save") && !directives.contains_key("save")
+            {
+                settings.save = settings.initial_save.clone();
             }
         }
         self.store(settings);

@@ -82,7 +82,6 @@ const DIFFERENCES: &[Promise] = &[
 ];
 
 const PROMISES: &[Promise] = &[
-    ("appendonly", is_no, "there is no append-only file: set appendonly no, and use save for snapshots"),
     ("bind-source-addr", is_empty, "the system chooses the source address of connections to other nodes"),
     ("cluster-announce-client-port", is_zero, ANNOUNCE),
     ("cluster-announce-client-tls-port", is_zero, ANNOUNCE),

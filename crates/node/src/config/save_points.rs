@@ -27,7 +27,8 @@ impl SavePoints {
         points.map(Self).ok_or_else(|| "Invalid save parameters".into())
     }
 
-    pub(super) fn print(&self) -> String {
+    /// The value of the directive.
+    pub fn print(&self) -> String {
         self.0.iter().map(|(seconds, changes)| format!("{seconds} {changes}")).collect::<Vec<_>>().join(" ")
     }
 }

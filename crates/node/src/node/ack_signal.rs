@@ -1,6 +1,6 @@
 //! Tells replication that an event loop waits for acknowledgements, and tells the loops when some have arrived.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, futures::Notified};
 
@@ -10,6 +10,9 @@ pub struct AckSignal {
     /// The number of event loops that wait.
     waiting: AtomicUsize,
     arrived: Notify,
+    /// Whether something waits for the replicas to sync their journals.
+    wants_sync: AtomicBool,
+    synced: Notify,
 }
 
 impl AckSignal {
@@ -25,6 +28,21 @@ impl AckSignal {
     /// Whether replicas are to acknowledge at once.
     pub fn is_awaited(&self) -> bool {
         self.waiting.load(Ordering::Acquire) > 0
+    }
+
+    /// Has the replicas asked to sync the records so far, when these are next shipped.
+    pub fn request_sync(&self) {
+        self.wants_sync.store(true, Ordering::Release);
+    }
+
+    /// Whether that was requested since the last call.
+    pub fn take_sync_request(&self) -> bool {
+        self.wants_sync.load(Ordering::Relaxed) && self.wants_sync.swap(false, Ordering::AcqRel)
+    }
+
+    /// Woken when this node's journal has news for the primaries of its replicas.
+    pub fn synced(&self) -> &Notify {
+        &self.synced
     }
 
     /// Wakes the event loops that wait.

@@ -25,6 +25,8 @@ pub enum Condition {
     Isolated,
     /// The observing node has failed repeatedly, and its quiet time is not over.
     Flapping,
+    /// The observing node cannot write its append-only log. Since format 10.
+    JournalFails,
 }
 
 /// The conditions that currently hold on a node.

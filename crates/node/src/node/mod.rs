@@ -164,10 +164,14 @@ impl Node {
         self.memory.refresh(&self.store, self.memory_for_clients());
     }
 
-    /// Bytes that do not count for the memory limit, since clients cause them: connections, buffers and Lua.
+    /// Bytes that do not count for the memory limit, since clients cause them: connections, buffers, Lua, and the
+    /// queue of the journal.
     pub fn memory_for_clients(&self) -> u64 {
         // The allocator rounds the sizes that Lua asks for up by about an eighth.
-        self.clients.connection_bytes() + self.clients.buffered() + crate::scripting::heap_bytes() / 8 * 9
+        self.clients.connection_bytes()
+            + self.clients.buffered()
+            + crate::scripting::heap_bytes() / 8 * 9
+            + self.store.journal.unwritten_bytes()
     }
 
     /// Acts on the present use of memory, and on changed settings: see [`pressure::Pressure::review`].

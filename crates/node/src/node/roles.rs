@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use ringfort_cluster::{Epoch, Offset, ShardId, Topology, Version};
+use ringfort_cluster::{Epoch, Offset, ShardId, Topology, Version, cold_start::Origin};
 
 use crate::{
     node::{Node, snapshots::Load},
@@ -26,6 +26,11 @@ pub fn adopt_some(
     shards: impl IntoIterator<Item = ShardId>,
 ) -> Vec<ShardId> {
     let me = node.member();
+    // Before the admission, the topology may be older than the files on disk.
+    let is_admitted = topology.is_alive(me);
+    if is_admitted || topology.fsync().is_some() {
+        node.store.journal.configure(topology.fsync());
+    }
     let limit = log_limit(node, topology);
     let rules = node.store.adopt_slot_rules(&topology.slot_rule, topology.version);
     node.store.acks.adopt(topology);
@@ -40,7 +45,7 @@ pub fn adopt_some(
         let mut is_new = false;
         if agreed.primary == Some(me) {
             is_new = lead(node, &mut shard, agreed, topology.version);
-        } else {
+        } else if is_admitted || shard.core.origin() == Origin::Memory {
             follow(node, &mut shard, agreed, topology.version);
         }
         let core = &mut shard.core;
@@ -54,6 +59,11 @@ pub fn adopt_some(
         } else {
             core.acks.resign();
         }
+        let load = is_new.then(|| node.snapshots.loads.planned(id, agreed.epoch)).flatten();
+        if agreed.is_in_sync(me) {
+            core.set_origin(if load.is_some() { Origin::Loading } else { Origin::Memory });
+        }
+        core.set_journal_settings(topology.settings.durability.journal.changed);
         core.record_unreplicated(leads && topology.is_sync());
         debug_assert!(
             agreed.primary == Some(me) || !matches!(shard.core.role, Role::Primary | Role::Sealed),
@@ -66,11 +76,12 @@ pub fn adopt_some(
             go_by(node, &mut shard, &rules);
         }
         node.store.settle(&mut shard);
-        if is_new && let Some(from) = node.snapshots.loads.planned(id, agreed.epoch) {
+        if let Some(from) = load {
             let shard = node.store.lend(&mut shard);
             node.snapshots.loads.push(Load { shard, from, by: me });
         }
     }
+    node.store.journal.flush();
     node.ack_signal.notify();
     locked
 }
@@ -82,7 +93,8 @@ fn log_limit(node: &Node, topology: &Topology) -> usize {
         || topology.shards.iter().any(|shard| !shard.replicas.is_empty());
     let budget = node.memory.room_for_logs(&node.store, &node.config.load());
     node.store.set_log_budget(budget);
-    let is_followed = has_replicas || node.outlets.load(Ordering::Acquire) > 0;
+    let is_followed =
+        has_replicas || node.outlets.load(Ordering::Acquire) > 0 || node.store.journal.is_wanted();
     if is_followed { (budget / topology.shards.len()).max(1) } else { 0 }
 }
 
@@ -217,16 +229,16 @@ pub type LogPosition = Option<(Epoch, Offset)>;
 
 /// Stops accepting records of these shards up to these epochs, and returns how far each copy has got, for the leader that
 /// looks for a new primary. Leaves out shards that other threads have locked; the leader asks again.
-pub fn seal(node: &Node, shards: &[(ShardId, Epoch)]) -> Vec<(ShardId, LogPosition)> {
+pub fn seal(node: &Node, shards: &[(ShardId, Epoch)]) -> Vec<(ShardId, LogPosition, Origin)> {
     let mut told = Vec::new();
     if ringfort_cluster::host::mistake("never_report_copy") {
         return told;
     }
     for (id, epoch) in shards {
         if id.0 >= node.store.shards() {
-            told.push((*id, None));
+            told.push((*id, None, Origin::Memory));
         } else if let Some(mut shard) = node.store.try_lock(*id) {
-            told.push((*id, seal_one(&mut shard, *epoch)));
+            told.push((*id, seal_one(&mut shard, *epoch), shard.core.origin()));
         }
     }
     told
@@ -326,7 +338,7 @@ mod tests {
         node.incarnation.store(2, Ordering::Relaxed);
         // The topology still names the previous incarnation as primary.
         testing::adopt(&node, testing::topology());
-        assert_eq!(seal(&node, &[(id, Epoch(1))]), [(id, Some((Epoch(1), end)))]);
+        assert_eq!(seal(&node, &[(id, Epoch(1))]), [(id, Some((Epoch(1), end)), Origin::Memory)]);
         assert!(!node.store.lock(id).is_empty());
     }
 

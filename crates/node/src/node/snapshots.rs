@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -295,6 +295,8 @@ pub struct Loads {
     more: Condvar,
     /// Whether there are any.
     is_loading: AtomicBool,
+    /// The shards that are being replayed from the journal.
+    replaying: AtomicUsize,
     /// Keys that were loaded since the start.
     pub loaded: AtomicU64,
     /// Keys that were left out since the start, because they had expired.
@@ -366,7 +368,17 @@ impl Loads {
     /// How many shards are still to be loaded.
     pub fn left(&self) -> usize {
         let queue = lock(&self.queue);
-        queue.waiting.len() + queue.running
+        queue.waiting.len() + queue.running + self.replaying.load(Relaxed)
+    }
+
+    /// Sets the number of shards that are being replayed from the journal.
+    pub fn set_replaying(&self, shards: usize) {
+        self.replaying.store(shards, Relaxed);
+    }
+
+    /// Whether there are any.
+    pub fn is_replaying(&self) -> bool {
+        self.replaying.load(Relaxed) > 0
     }
 }
 

@@ -24,12 +24,16 @@ const PREFETCHED: usize = 32;
 /// Begins a copy of a shard for `to`. An earlier one for the same member is dropped.
 pub fn begin(shard: &mut Shard, to: Member) {
     let mut copy = Copy::new(to, shard.slots().start);
-    copy.backlog = shard.core.transactions.as_deref_mut().map_or_else(Vec::new, transactions::records);
-    if let Some(rule) = shard.core.slot_rule_record() {
-        put_record(&mut copy.backlog, 0, rule.iter().map(Vec::as_slice));
-    }
+    copy.backlog = prelude(shard);
     end(shard, to);
     shard.core.copies.0.push(copy);
+}
+
+/// The records that rebuild the state of a shard apart from its keys: its transactions and its slot rule.
+pub fn prelude(shard: &mut Shard) -> Vec<u8> {
+    let mut records = shard.core.transactions.as_deref_mut().map_or_else(Vec::new, transactions::records);
+    shard.core.put_slot_rule(&mut records);
+    records
 }
 
 /// Drops the copy that is being made for `to`.

@@ -16,6 +16,7 @@ use super::{
     read,
     reads::Collector,
     sink::{Received, Sink},
+    source::OUT_LIMIT,
     take_off,
     wire::{self, Kind, Message},
 };
@@ -77,8 +78,13 @@ pub(super) async fn follow(
     let (mut ack_timer, mut is_ack_delayed) = (pin!(tokio::time::sleep(ACK_DELAY)), false);
     let mut collector = Collector::new();
     let mut reads_timer = pin!(tokio::time::sleep_until(collector.due()));
+    let mut synced = pin!(node.ack_signal.synced().notified());
     loop {
         tokio::select! {
+            () = &mut synced, if this.sink.out.len() < OUT_LIMIT => {
+                synced.set(node.ack_signal.synced().notified());
+                this.sink.report_journal();
+            }
             ready = stream.readable(), if !this.is_held_up && this.rests_until.is_none() => {
                 ready?;
                 let before = input.len();
@@ -99,6 +105,7 @@ pub(super) async fn follow(
         }
         let used = this.handle_input(&input)?;
         take_off(&mut input, used);
+        node.store.journal.flush();
         // The primary hears of the progress of a large message before it is complete.
         this.must_answer |= !input.is_empty();
         if !this.answer() && used > 0 && !is_ack_delayed {
@@ -154,7 +161,7 @@ impl Follower {
                 }
                 Received::Nonsense => return Err(io::Error::other("an unexpected message from a primary")),
             }
-            self.must_answer |= !matches!(message.kind, Kind::Records | Kind::Usage);
+            self.must_answer |= !matches!(message.kind, Kind::Records | Kind::Usage | Kind::SyncNow);
             if let Some(from) = copied_from {
                 self.worked += from.elapsed();
                 if self.worked >= pace::STEP {
@@ -177,6 +184,10 @@ impl Follower {
                 Received::Taken
             }),
             (Kind::AckNow, _) => Received::Taken,
+            (Kind::SyncNow, _) => {
+                self.node.store.journal.request_sync();
+                Received::Taken
+            }
             _ => self.sink.receive(&self.node, message),
         }
     }

@@ -3,7 +3,8 @@
 //!
 //! - A replica is *in sync* if within the last second it has acknowledged all that was in the log a second before. If
 //!   not, the primary asks to take it off the list. In `sync` mode writes wait until then, so a replica that has stopped
-//!   answering goes earlier, provided that enough others are left.
+//!   answering goes earlier, provided that enough others are left. With a journal, a replica joins only once its disk has the
+//!   shard, and leaves if that disk fails.
 //! - *A planned switch*: when the successor that the planner has named is in sync and close behind, the primary recalls
 //!   its read leases, seals the shard, waits until the successor has acknowledged the last offset, and asks for the new epoch.
 //!   It unseals only when a topology has settled the matter. If that takes too long, it asks the council to take the plan back, which
@@ -65,6 +66,7 @@ enum Ask {
     Switch,
     Abort,
     Resign,
+    Proceed,
 }
 
 impl Handoff {
@@ -115,15 +117,26 @@ impl Handoff {
                 core.acks.lead(topology, &ringfort_cluster::Shard { in_sync, ..agreed.clone() }, now);
                 continue;
             }
+            if !agreed.eligible.is_empty() {
+                ask(&mut self.asked, id, Ask::Proceed, Step::Proceed);
+            }
             for replica in agreed.replicas.iter().filter_map(|replica| topology.alive(replica)) {
+                let disk = topology.fsync().map(|_| core.acks.disk_of(replica));
                 let others = agreed.in_sync.iter().filter(|member| ![me, replica].contains(member)).count();
                 let may_go_early = topology.is_sync()
                     && stalled.contains(&replica)
                     && others >= usize::from(topology.min_replicas());
-                let follows = self.follows(id, core, replica, now).or(may_go_early.then_some(false));
+                let follows = match disk {
+                    Some(disk) if disk.is_failing => Some(false),
+                    _ => self.follows(id, core, replica, now).or(may_go_early.then_some(false)),
+                };
                 match (follows, agreed.is_in_sync(replica)) {
-                    (Some(true), false) => {
+                    (Some(true), false) if disk.is_none_or(|disk| disk.has(Offset(0))) => {
                         let from = core.acks.join(replica, topology.version, core.log.end());
+                        if disk.is_some_and(|disk| !disk.has(from)) {
+                            node.ack_signal.request_sync();
+                            continue;
+                        }
                         if acked(core, replica) < Some(from) {
                             continue;
                         }
@@ -178,6 +191,10 @@ impl Handoff {
                 };
                 core.sealed_at = topology.version;
                 self.sealed.insert(id, (core.log.end(), now));
+                if topology.fsync().is_some() {
+                    node.store.journal.request_sync();
+                    node.ack_signal.request_sync();
+                }
                 if may_switch(topology, core, to, core.log.end()) {
                     let at = core.log.end();
                     ask(&mut self.asked, id, Ask::Switch, Step::Switch { to, at });
@@ -226,7 +243,8 @@ fn acked(core: &Core, replica: Member) -> Option<Offset> {
 /// Whether a shard that is sealed at `end` may be handed over. In `sync` mode, all held replies have left by then.
 fn may_switch(topology: &Topology, core: &Core, successor: Member, end: Offset) -> bool {
     let is_replicated = || core.acks.progress(core.epoch).is_some_and(|progress| progress.replicated >= end);
-    acked(core, successor) == Some(end) && (!topology.is_sync() || is_replicated())
+    let is_synced = topology.fsync().is_none() || core.acks.disk_of(successor).synced == Some(end);
+    acked(core, successor) == Some(end) && is_synced && (!topology.is_sync() || is_replicated())
 }
 
 #[cfg(test)]

@@ -230,6 +230,7 @@ impl Driver {
         }
         if self.handoff.borrow().is_sealing() {
             // This requests the last acknowledgements.
+            self.node.store.journal.flush();
             self.pump();
         }
     }
@@ -341,7 +342,10 @@ impl Driver {
                     }
                     Some(_) => return Err(io::Error::other("another incarnation of the node answers")),
                     None => {
-                        acks |= matches!(message.kind, wire::Kind::Ack | wire::Kind::Applied);
+                        acks |= matches!(
+                            message.kind,
+                            wire::Kind::Ack | wire::Kind::Applied | wire::Kind::Synced
+                        );
                         if !source.receive(&message, &topology) {
                             return Err(io::Error::other("an unexpected message from a replica"));
                         }

@@ -107,6 +107,8 @@ impl Shipper {
     fn ship_to(&self, links: &[Arc<Link>], mut senders: Senders<'_>, requests_ack: bool) {
         let usages: SmallVec<[_; USUAL_LINKS]> =
             senders.iter().map(|sender| sender.as_ref()?.source.usage_due()).collect();
+        // A request follows its records, so it is taken before them.
+        let wants_sync = self.node.ack_signal.take_sync_request();
         let (grown, is_awaited) = (self.node.store.grown.take(), requests_ack || self.is_ack_awaited());
         for ((link, sender), usage) in links.iter().zip(&mut senders).zip(usages) {
             let Some(Sender { source, stream }) = &mut **sender else { continue };
@@ -115,6 +117,9 @@ impl Shipper {
             grown.iter().for_each(|shard| source.pump_with(&self.node, *shard));
             if let Some(usage) = usage.filter(|_| source.usage_due().is_some()) {
                 source.report(usage);
+            }
+            if wants_sync {
+                source.request_sync();
             }
             source.request_ack(is_awaited);
             if let Some(stream) = stream.upgrade().filter(|_| is_clear && !source.out.is_empty()) {

@@ -6,12 +6,13 @@
 //! its shard has the role [`Role::Absent`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
 };
 
 use ringfort_cluster::{Epoch, Offset, ShardId};
 
+use ringfort_journal::{Restriction, Stored};
 use smallvec::SmallVec;
 
 use super::{
@@ -35,7 +36,7 @@ const AHEAD: usize = 32;
 pub enum Received {
     /// The message was handled.
     Taken,
-    /// Another thread has the shard locked. The message must be given again, before any later one.
+    /// Another thread has the shard locked, or the journal is behind. The message must be given again, before any later one.
     Later,
     /// The message makes no sense, and the connection must be closed.
     Nonsense,
@@ -58,8 +59,8 @@ pub struct Sink {
     scout: KeyFinder,
     /// Full syncs of shards whose old copy is kept. A primary sends one at a time.
     staged: BTreeMap<ShardId, Staged>,
-    /// The shards that this connection has fed at some time.
-    fed: BTreeSet<ShardId>,
+    /// The shards that this connection has fed at some time, each with what was last reported of it in the journal.
+    fed: BTreeMap<ShardId, Stored>,
 }
 
 impl Sink {
@@ -77,7 +78,7 @@ impl Sink {
             applier,
             scout: KeyFinder::default(),
             staged: BTreeMap::new(),
-            fed: BTreeSet::new(),
+            fed: BTreeMap::new(),
         }
     }
 
@@ -107,6 +108,12 @@ impl Sink {
     pub fn receive(&mut self, node: &Node, message: &Message<'_>) -> Received {
         if message.shard.0 >= self.node.store.shards() || i64::try_from(message.offset.0).is_err() {
             return Received::Nonsense;
+        }
+        let is_behind = |restriction| node.store.journal.has(restriction);
+        if message.kind == Kind::Records
+            && (is_behind(Restriction::QueueFull) || is_behind(Restriction::Late))
+        {
+            return Received::Later;
         }
         let Some(mut shard) = node.store.try_lock(message.shard) else { return Received::Later };
         match message.kind {
@@ -222,6 +229,8 @@ impl Sink {
             | Kind::Usage
             | Kind::Progress
             | Kind::AckNow
+            | Kind::SyncNow
+            | Kind::Synced
             | Kind::Reads
             | Kind::CopyClocks
             | Kind::Applied => {
@@ -243,7 +252,7 @@ impl Sink {
     pub(super) fn share_reads(&mut self, collector: &mut Collector) {
         let has_room = self.out.len() < OUT_LIMIT;
         let is_wanted = |core: &Core| has_room && core.role == Role::Replica && core.fed_by == self.number;
-        for (shard, batch) in collector.step(&self.node, self.fed.iter().copied(), is_wanted) {
+        for (shard, batch) in collector.step(&self.node, self.fed.keys().copied(), is_wanted) {
             put(
                 self.out.tail(),
                 &Message { kind: Kind::Reads, shard, epoch: Epoch(0), offset: Offset(0), bytes: &batch },
@@ -287,9 +296,22 @@ impl Sink {
         for newest in applied.chunk_by(|one, next| one.0 == next.0).filter_map(<[_]>::last) {
             self.say(Kind::Ack, newest.0, newest.1, newest.2);
         }
+        if !applied.is_empty() {
+            self.report_journal();
+        }
         applied.clear();
         // Its memory is used again.
         self.applied = applied;
+    }
+
+    /// Tells the primary what has changed in the journal. Without one, nothing ever has.
+    pub(super) fn report_journal(&mut self) {
+        for (id, reported) in &mut self.fed {
+            let stored = Stored { written: None, ..self.node.store.acks.of(*id).stored() };
+            if std::mem::replace(reported, stored) != stored {
+                wire::put_stored(self.out.tail(), *id, stored);
+            }
+        }
     }
 
     /// Gives up the copy: an effect could not be applied to it.
@@ -318,7 +340,7 @@ impl Sink {
             "only a complete copy is acknowledged"
         );
         assert!(core.epoch >= core.refuses_below, "a fenced epoch is never acknowledged");
-        self.fed.insert(core.id);
+        self.fed.insert(core.id, Stored::default());
         let position = (core.id, core.epoch, core.log.end());
         match self.applied.last_mut() {
             Some(last) if last.0 == core.id => *last = position,
@@ -388,13 +410,19 @@ mod tests {
         assert_eq!(held(&node), (100, 150));
         send(&mut sink, Kind::CopyEnd, 2, 60, 0..0);
         assert_eq!(held(&node), (50, 50));
-        assert_eq!(roles::seal(&node, &[(SHARD, Epoch(2))]), [(SHARD, Some((Epoch(2), Offset(60))))]);
+        assert_eq!(
+            roles::seal(&node, &[(SHARD, Epoch(2))]),
+            [(SHARD, Some((Epoch(2), Offset(60))), Default::default())]
+        );
     }
 
     #[test]
     fn a_sealed_old_copy_is_not_replaced() {
         let (node, mut sink) = resyncing(0);
-        assert_eq!(roles::seal(&node, &[(SHARD, Epoch(2))]), [(SHARD, Some((Epoch(1), Offset(70))))]);
+        assert_eq!(
+            roles::seal(&node, &[(SHARD, Epoch(2))]),
+            [(SHARD, Some((Epoch(1), Offset(70))), Default::default())]
+        );
         send(&mut sink, Kind::CopyEnd, 2, 60, 0..0);
         sink.review_staged();
         assert_eq!(held(&node), (100, 100));

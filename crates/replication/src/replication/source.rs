@@ -75,6 +75,8 @@ pub struct Source {
     has_backlog: bool,
     /// The first key of that shard whose clock is still to be sent; `None` if there is none.
     next_clock: Option<Position>,
+    /// Whether the replica is to sync its journal once it has the records so far.
+    wants_sync: bool,
 }
 
 /// Shards that still have notes about a replica from an earlier connection, or from before the replica left the shard.
@@ -127,6 +129,7 @@ impl Source {
             copying: None,
             has_backlog: false,
             next_clock: None,
+            wants_sync: false,
         }
     }
 
@@ -167,6 +170,15 @@ impl Source {
         if self.in_flight.as_mut().is_some_and(|in_flight| in_flight.poll_request(bytes)) {
             wire::put_count(self.out.tail(), Kind::AckNow, 0);
         }
+        if self.wants_sync && self.out.len() < OUT_LIMIT && self.in_flight.is_some() {
+            wire::put_count(self.out.tail(), Kind::SyncNow, 0);
+            self.wants_sync = self.is_behind();
+        }
+    }
+
+    /// Has [`Source::request_ack`] also request a sync of the replica's journal.
+    pub(super) fn request_sync(&mut self) {
+        self.wants_sync = true;
     }
 
     /// Whether records were sent that the replica has not acknowledged.
@@ -283,6 +295,14 @@ impl Source {
                     && offset <= follower.sent
                 {
                     self.node.store.acks.of(id).note(self.to, follower.epoch, offset);
+                }
+            }
+            Kind::Synced => {
+                let Some(stored) = wire::stored(message) else { return false };
+                if follower.state == State::Following
+                    && (message.epoch != follower.epoch || offset <= follower.sent)
+                {
+                    self.node.store.acks.of(id).note_disk(self.to, stored);
                 }
             }
             Kind::Have | Kind::HaveNothing | Kind::Refuse | Kind::Skip => {

@@ -59,8 +59,8 @@ impl Staged {
     pub(super) fn install(mut self, old: &mut Shard) {
         assert!(old.core.role == Role::Replica, "a full sync replaces only a replica");
         assert!(self.epoch >= old.core.epoch, "the epoch of a copy never decreases");
-        self.node.store.install_staged(old, &mut self.shard);
         (old.core.role, old.core.epoch) = (Role::Absent, self.epoch);
+        self.node.store.install_staged(old, &mut self.shard);
     }
 }
 

@@ -5,6 +5,7 @@
 //! each message begins with its length.
 
 use ringfort_cluster::{Epoch, Incarnation, Member, NodeId, Offset, ShardId, Version};
+use ringfort_journal::Stored;
 
 use crate::store::{
     Offer,
@@ -80,11 +81,15 @@ pub enum Kind {
     Reads = 18,
     /// Primary, from format 9 on: a batch of the clocks of keys that the copy has received.
     CopyClocks = 19,
+    /// Primary, from format 10 on: sync the records so far to the journal.
+    SyncNow = 20,
+    /// Replica, from format 10 on: my journal has synced this shard up to this position. `bytes` has the other [`Stored`] flags.
+    Synced = 21,
 }
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        const ALL: [Kind; 19] = [
+        const ALL: [Kind; 21] = [
             Kind::Hello,
             Kind::Ask,
             Kind::Have,
@@ -104,6 +109,8 @@ impl Kind {
             Kind::Applied,
             Kind::Reads,
             Kind::CopyClocks,
+            Kind::SyncNow,
+            Kind::Synced,
         ];
         ALL.get(usize::from(code).checked_sub(1)?).copied()
     }
@@ -147,6 +154,27 @@ pub fn put_progress(out: &mut Vec<u8>, received: u64) {
 /// Appends a message about the whole connection that carries one number.
 pub fn put_count(out: &mut Vec<u8>, kind: Kind, count: u64) {
     put(out, &Message { kind, shard: ShardId(0), epoch: Epoch(0), offset: Offset(count), bytes: &[] });
+}
+
+/// Appends the state of a shard in the journal. No shard has the epoch 0, so that stands for no position.
+pub fn put_stored(out: &mut Vec<u8>, shard: ShardId, stored: Stored) {
+    let (epoch, offset) = stored.synced.unwrap_or((Epoch(0), Offset(0)));
+    put(
+        out,
+        &Message {
+            kind: Kind::Synced,
+            shard,
+            epoch,
+            offset,
+            bytes: &[stored.has_base.into(), stored.is_failing.into()],
+        },
+    );
+}
+
+/// The state in a [`Kind::Synced`].
+pub fn stored(message: &Message<'_>) -> Option<Stored> {
+    let [has_base, is_failing] = <[u8; 2]>::try_from(message.bytes).ok()?.map(|flag| flag != 0);
+    Some(Stored { written: None, synced: Some((message.epoch, message.offset)), has_base, is_failing })
 }
 
 /// Appends a budget.

@@ -5,7 +5,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use ringfort_cluster::{Epoch, Offset, loss::Cause};
+use ringfort_cluster::{Epoch, Offset, cold_start::Origin, loss::Cause};
 
 use super::{TRANSACTIONS, is_reserved};
 use crate::{
@@ -110,6 +110,7 @@ fn fill(node: &Node, load: Load) -> Shard {
     shard.core.log.restart(LOG_START);
     shard.core.changes = 0;
     shard.core.role = role;
+    shard.core.set_origin(Origin::Memory);
     node.store.settle(&mut shard);
     shard
 }
@@ -179,12 +180,17 @@ fn put(node: &Node, shard: &Shard, key: Key, has_room: bool, counts: &mut Counts
         return counts.without_room += 1;
     }
     counts.loaded += 1;
+    put_value(db, &name, value, deadline, records);
+}
+
+/// Appends the records that give a key its value.
+pub(crate) fn put_value(db: u8, name: &[u8], value: Value, deadline: Option<u64>, records: &mut Vec<u8>) {
     match value {
-        Value::Str(text) => rebuild::records(db, &name, store::Value::Str(&text), deadline, records),
+        Value::Str(text) => rebuild::records(db, name, store::Value::Str(&text), deadline, records),
         Value::Payload(payload) => {
             let mut time = itoa::Buffer::new();
             let time = time.format(deadline.unwrap_or(0)).as_bytes();
-            let words = [&b"RESTORE"[..], &name, time, &payload, b"REPLACE", b"ABSTTL"];
+            let words = [&b"RESTORE"[..], name, time, &payload, b"REPLACE", b"ABSTTL"];
             put_record(records, db, words.into_iter());
         }
     }

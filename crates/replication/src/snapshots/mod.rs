@@ -14,7 +14,7 @@
 pub mod kept;
 pub mod loading;
 pub mod saving;
-mod section;
+pub(crate) mod section;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +85,8 @@ pub enum Order {
     },
     /// Another order, [encoded](encode) with the fields that format 1 of messages omits.
     Versioned(Vec<u8>),
+    /// To compact the append-only log. Since format 10.
+    Compact,
 }
 
 /// The answer.
@@ -166,6 +168,8 @@ pub fn answer(node: &Arc<Node>, order: Order) -> Report {
                 false => Report::Changes(changes),
             }
         }
+        Order::Compact if node.store.journal.request_compaction() => Report::Done,
+        Order::Compact => Report::Failed("Background append only file rewriting already in progress".into()),
         Order::List => Report::Kept(kept::list(node)),
         Order::Load { id, shards } => kept::plan(node, &id, &shards).unwrap_or_else(Report::Failed),
         Order::Versioned(bytes) => match codec::decode(&bytes) {

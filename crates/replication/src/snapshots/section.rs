@@ -34,7 +34,7 @@ use crate::{
 const BUSY_PAUSE: Duration = Duration::from_micros(500);
 
 /// Reads of the frozen shard in one step, unless the writer's buffer fills first.
-const READS_PER_STEP: usize = 32;
+pub(crate) const READS_PER_STEP: usize = 32;
 
 /// How often the save at shutdown rewrites the section of a replica that changed while it was being written. A replica that
 /// keeps changing still has a running primary.
@@ -72,6 +72,12 @@ impl Task<'_> {
     fn attempt(&self, file: &mut Writer<impl Write>) -> io::Result<Option<Section>> {
         let is_last = self.part.is_last;
         let mut shard = self.lock()?;
+        // The journal may be writing its base.
+        while shard.is_frozen() {
+            drop(shard);
+            blocking::sleep(BUSY_PAUSE);
+            shard = self.lock()?;
+        }
         if !self.may_save(&shard) {
             return Ok(None);
         }

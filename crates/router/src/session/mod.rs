@@ -73,8 +73,9 @@ const SPANS_KEPT: usize = 16 << 10;
 /// Commands that need the replies of all earlier ones first: WAIT, to know how far they wrote; those that change all
 /// shards, or may, since earlier ones may still be on their way to one; and MONITOR, SUBSCRIBE and PSYNC, since what they
 /// bring waits for no reply.
-const AFTER_ALL: [&[u8]; 11] = [
+const AFTER_ALL: [&[u8]; 12] = [
     b"wait",
+    b"waitaof",
     b"flushall",
     b"flushdb",
     b"swapdb",
@@ -673,11 +674,14 @@ impl Session {
     ) -> bool {
         let args = seen.args;
         match command.run {
-            Run::Session(_) if let Some(millis) = commands::waitaof::blocks_for(command, args) => {
+            Run::Session(_)
+                if let Some(wait) = commands::waitaof::WaitAof::of(router.node(), command, args) =>
+            {
                 let reply_slot = self.output.reserve_slot(discard, command, 0);
                 self.blocked_on = Some(reply_slot);
-                self.client.shared.texts().wait = Wait::for_replicas(millis);
-                router.wait_for_aof(ReplyTo::Client { conn: self.key, reply_slot }, millis);
+                self.client.shared.texts().wait = Wait::for_replicas(wait.timeout_ms);
+                let written = self.writes.for_wait(&router.node().topology.load());
+                router.wait_for_aof(ReplyTo::Client { conn: self.key, reply_slot }, wait, written);
             }
             Run::Session(_)
                 if command.signal == Signal::Publish

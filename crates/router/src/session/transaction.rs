@@ -281,7 +281,7 @@ impl Session {
         let mut apart = Reply::new(view.resp);
         let out = if is_all { self.output.tail() } else { &mut apart };
         let mark = out.mark();
-        let replies_at_once = !router.is_sync() && !self.client.syncs_writes();
+        let replies_at_once = !router.node().store.acks.holds_replies() && !self.client.syncs_writes();
         if replies_at_once
             && let Some(written) = router.execute_transaction(self.key, &view, &conditions, calls(), out)
         {

@@ -23,6 +23,16 @@ pub struct Machine {
     pub swapped: Option<u64>,
 }
 
+/// Identifies this run of the machine, and so its page cache. If the system has no such id, each call returns another one.
+pub fn boot_id() -> u64 {
+    #[cfg(feature = "simulation")]
+    if super::sim::is_running() {
+        return super::sim::machine::boots();
+    }
+    let id = Machine::now().boot.and_then(|id| u128::from_str_radix(&id.replace('-', ""), 16).ok());
+    id.map_or_else(|| u64::from_le_bytes(super::random::bytes()), |id| (id >> 64) as u64 ^ id as u64)
+}
+
 impl Machine {
     /// Asks the system.
     pub fn now() -> Self {

@@ -8,7 +8,8 @@ use std::{io, path::Path, slice, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::select_ok};
 use ringfort_cluster::{
-    Address, Change, ClusterId, NodeId, NodeInfo, NodeState, ProposeError, Refused, Settings, Topology,
+    Address, Change, ClusterId, Directives, NodeId, NodeInfo, NodeState, ProposeError, Refused, Settings,
+    Topology,
     council::{Council, CouncilSettings, JoinError, Joined, LOG_BYTES, join, topology_at},
     directory::Directory,
 };
@@ -20,6 +21,7 @@ use super::{
 };
 use crate::{
     bus::Bus,
+    config::{INITIAL_SAVE, SavePoints},
     control::{
         events,
         transport::{Ask, Calls, Told},
@@ -102,6 +104,7 @@ pub(super) async fn enter(
         };
         founded.map_err(|error| StartError::Found(error.to_string()))?;
         found_slot_rule(&council, &options.settings.slot_rule, info).await?;
+        found_save_default(&council, &options.settings.initial_save).await?;
         directory.set_founding(false)?;
         say_founded(&options.data_dir, directory);
     }
@@ -194,6 +197,18 @@ async fn found_slot_rule(council: &Council, text: &str, info: &NodeInfo) -> Resu
         let propose = Change::ProposeRule { text: text.into(), by: info.member() };
         let since = council.propose(propose).await.map_err(failed)?.version;
         council.propose(Change::SettleRule { since, accepted: true }).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Records the default of `save` for all nodes of a new cluster.
+async fn found_save_default(council: &Council, save: &SavePoints) -> Result<(), StartError> {
+    if !save.is_empty() {
+        let directives = Directives([(INITIAL_SAVE.into(), save.print())].into());
+        council
+            .propose(Change::SetDirectives(directives))
+            .await
+            .map_err(|error| StartError::Found(error.to_string()))?;
     }
     Ok(())
 }

@@ -54,7 +54,7 @@ use crate::{
         signals::StopSignals,
         thread,
     },
-    log,
+    journaling, log,
     net::{self, Phase, balance::Balancer, handshakes},
     node::hot_copies::HotCopies,
     node::{Node, memory::Memory, snapshots::Snapshots},
@@ -335,6 +335,7 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
     let shards = Arc::new(OnceLock::new());
     let served = control::bus::Served {
         node: Arc::clone(&shards),
+        has_journal: ringfort_journal::Directory::exists_in(&options.data_dir),
         beats: Arc::default(),
         control: Arc::default(),
         bus: Arc::clone(&bus),
@@ -439,6 +440,7 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
     control::configure::adopt_settings(&node, &topology);
     // The event loops need a topology from the start, to route requests by it.
     node.topology.store(Arc::clone(&topology));
+    let journal = journaling::open(&node, &options.data_dir, &topology, comes_back.is_none())?;
     replication::roles::adopt(&node, &topology);
 
     let beats = Arc::new(Beats::new(&listeners.beats.0, options.threads)?);
@@ -464,6 +466,8 @@ pub async fn serve(mut options: Options) -> Result<(), StartError> {
         from_beats,
         tell,
         from_replication,
+        journal,
+        fsync: options.settings.durability.journal.policy(),
         commands,
     });
     let _ = served.control.set(Arc::clone(&control));

@@ -125,7 +125,7 @@ impl<'a> Plan<'a> {
     /// How many copies of a shard a fault can take away.
     fn failures_of(&self, fault: &Fault) -> usize {
         match fault.kind {
-            Kind::StopAll => self.members.len(),
+            Kind::StopAll | Kind::KillAll | Kind::Blackout => self.members.len(),
             // All replicas of the victim's shards may fall behind.
             Kind::Bandwidth => self.run.setup.replicas.max(1),
             kind => usize::from(kind == Kind::Stop || kind.is_hard()),

@@ -48,6 +48,10 @@ pub(super) enum Kind {
     BusyLocks,
     Kill,
     PowerLoss,
+    /// SIGKILL to all nodes. They return one by one.
+    KillAll,
+    /// The same with a loss of power.
+    Blackout,
     /// SIGKILL, and a restart with an empty disk.
     Wipe,
     Pause,
@@ -132,7 +136,12 @@ impl Conditions {
             (0..MACHINES).for_each(|to| links::change(from, to, |link| *link = healthy));
         }
         for node in run.cluster.nodes() {
-            machine::change(node, |condition| *condition = Condition::default());
+            machine::change(node, |condition| {
+                *condition = Condition::default();
+                // Otherwise no crash could fall between a write and its sync.
+                condition.disk.sync_time =
+                    Duration::from_millis(run.setup.fsync.map_or(0, |_| 1 + node as u64));
+            });
         }
         self.0.borrow().values().for_each(|change| change());
     }
@@ -194,6 +203,11 @@ impl Fault {
                 drifts.into_iter().enumerate().for_each(|(node, ppm)| clock::set_drift(node, ppm));
             }
             Kind::Kill | Kind::PowerLoss | Kind::Wipe => self.crash(run).await,
+            Kind::KillAll | Kind::Blackout => {
+                let kind = if self.kind == Kind::KillAll { Kind::Kill } else { Kind::PowerLoss };
+                let of = |victim| Self { kind, victim, lasts: random.u64(..=self.lasts), ..*self };
+                join_all(run.members().into_iter().map(of).map(async |fault| fault.crash(run).await)).await;
+            }
             Kind::Pause | Kind::PauseThread | Kind::BusyLoop | Kind::Flap | Kind::Stall => {
                 self.pause(run, random).await
             }

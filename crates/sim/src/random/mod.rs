@@ -157,12 +157,12 @@ async fn play(seed: u64, setup: Setup, mistake: Option<&'static str>, journal: J
     let cluster = Cluster::of(setup.size, &flags.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let run = Rc::new(Run {
         members: RefCell::new(cluster.nodes().collect()),
+        promises: RefCell::new(Promises::new(setup.keeps_journals())),
         setup,
         cluster,
         random: RefCell::new(Rng::with_seed(!seed)),
         down: RefCell::default(),
         conditions: Conditions::default(),
-        promises: RefCell::default(),
         holds_faults: Cell::default(),
         is_idle: Cell::default(),
         is_over: Cell::default(),

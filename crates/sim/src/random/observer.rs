@@ -35,6 +35,7 @@ pub(super) async fn observe(run: Rc<Run>) {
             }
             note_deaths(&run, &topology, &newest, sampled, now);
             note_failovers(&run, &topology, &newest, &served, now);
+            note_cold_starts(&run, &topology, &newest, now);
             topology = newest;
         }
         sampled = now;
@@ -72,6 +73,18 @@ fn note_deaths(run: &Run, old: &Topology, new: &Topology, from: Duration, to: Du
             let machine = run.members().into_iter().find(|machine| Cluster::address(*machine) == address);
             run.record(format_args!("the cluster has ended the incarnation of {address}"));
             run.promises.borrow_mut().note_death(machine, from..=to);
+        }
+    }
+}
+
+fn note_cold_starts(run: &Run, old: &Topology, new: &Topology, now: Duration) {
+    for event in new.events.after(old.events.newest()).filter(|event| !event.shards.is_empty()) {
+        if run.setup.is_lossless() {
+            fail("needless loss", &event.text);
+        }
+        if run.setup.fsync.is_some() {
+            run.record(&event.text);
+            event.shards.iter().for_each(|shard| run.promises.borrow_mut().note_cold_start(*shard, now));
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Only a failover of its shard can undo a write. In a gentle episode, not even that may. In an episode with no more
 //! failures than replicas, it may undo only recent writes that `WAIT` has not confirmed for that many replicas. In `sync`
-//! mode it undoes nothing that was written or read in that mode, unless the operator has accepted the loss.
+//! mode it undoes nothing that was written or read in that mode, unless the operator has accepted the loss, or a cold start has reported
+//! it. With append-only logs, any number of failures undoes only recent writes, and splits no transaction.
 
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
@@ -12,6 +13,9 @@ use super::connection::Operation;
 
 /// While all nodes are healthy, a write reaches the replicas within this time.
 const REPLICATION_LAG: Duration = Duration::from_millis(300);
+
+/// A write is synced to the append-only logs within this time.
+const SYNC_LAG: Duration = Duration::from_secs(2);
 
 /// The period in which an event has happened.
 pub(super) type Window = RangeInclusive<Duration>;
@@ -50,10 +54,21 @@ pub(super) struct Promises {
     sync_periods: Vec<Window>,
     /// When the operator has accepted a loss for a shard.
     consents: Vec<(ShardId, Duration)>,
+    /// When a shard has continued from an append-only log that may lack writes.
+    cold_starts: Vec<(ShardId, Duration)>,
+    keeps_journals: bool,
 }
 
 /// Recording.
 impl Promises {
+    pub(super) fn new(keeps_journals: bool) -> Self {
+        Self { keeps_journals, ..Self::default() }
+    }
+
+    pub(super) fn note_cold_start(&mut self, shard: ShardId, at: Duration) {
+        self.cold_starts.push((shard, at));
+    }
+
     pub(super) fn begin(&mut self, episode: Episode) {
         self.episodes.push(episode);
     }
@@ -115,7 +130,8 @@ impl Promises {
 
     /// Since when the cluster has been in `sync` mode at a failover, if that protects the shard.
     fn protected_since(&self, shard: ShardId, window: &Window) -> Option<Duration> {
-        let has_consent = self.consents.iter().any(|(of, at)| *of == shard && window.contains(at));
+        let has_consent =
+            self.consents.iter().chain(&self.cold_starts).any(|(of, at)| *of == shard && window.contains(at));
         let covers = |period: &&Window| period.contains(window.start()) && period.contains(window.end());
         self.sync_periods.iter().find(covers).filter(|_| !has_consent).map(|period| *period.start())
     }
@@ -139,7 +155,10 @@ impl Promises {
         let since = write.confirmed.map_or(write.sent, |(asked, _)| asked);
         self.failovers(shard).filter(|window| *window.end() >= since).all(|window| {
             self.protected_since(shard, window).is_some_and(|since| since < write.sent)
-                || self.excusing(window).is_some_and(|episode| episode.preserves(write))
+                || self.excusing(window).is_some_and(|episode| {
+                    episode.preserves(write)
+                        || self.keeps_journals && write.answered + SYNC_LAG < episode.began
+                })
         })
     }
 
@@ -153,6 +172,7 @@ impl Promises {
     /// Until when every transaction must be whole: a shard that loses all its copies loses its part.
     pub(super) fn atomic_until(&self) -> Duration {
         let first = match self.sync_periods.first() {
+            _ if self.keeps_journals && self.consents.is_empty() => None,
             Some(period) if *period == (Duration::ZERO..=Duration::MAX) => self
                 .consents
                 .first()

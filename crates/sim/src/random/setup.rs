@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use ringfort_cluster::Fsync;
 
 use super::{faults::Kind, one_of, phases::Phase, workloads::Workload};
 
@@ -69,6 +70,8 @@ pub(super) struct Setup {
     pub(super) replicas: usize,
     pub(super) backlog: &'static str,
     pub(super) saves: bool,
+    /// The policy of the append-only log, if that is on.
+    pub(super) fsync: Option<Fsync>,
     /// The eviction policy, if there is a memory limit. It never evicts keys with a history: they have no deadline, and are
     /// in a kept class under the `allkeys` policies.
     pub(super) policy: Option<&'static str>,
@@ -100,16 +103,50 @@ pub(super) struct Setup {
 
 impl Setup {
     /// Every third seed has the workload [`Workload::Data`], so that each range of seeds has its share of them. One in six
-    /// begins with a crash during a drain or a stall, which random faults seldom bring about.
+    /// begins with a crash during a drain or a stall, which random faults seldom bring about. One in five has an
+    /// append-only log, and all do if `RINGFORT_TEST_FSYNC` names a policy.
     pub(super) fn draw(seed: u64) -> Self {
         let random = &mut Rng::with_seed(seed);
         let simple = Self::simple(random);
-        match seed % 12 {
+        let setup = match seed % 12 {
             0 | 3 | 6 | 9 => simple.with_all_data(seed / 3, random),
             1 => simple.with_crash_during(Kind::Drain),
             2 => simple.with_crash_during(Kind::Stall),
             _ => simple,
+        };
+        let named =
+            std::env::var("RINGFORT_TEST_FSYNC").ok().map(|name| Fsync::from_name(&name).expect("a policy"));
+        match named.or((seed % 5 == 4).then(|| one_of(random, &[Fsync::EverySec, Fsync::Always]))) {
+            Some(fsync) => setup.with_journal(fsync, random),
+            None => setup,
         }
+    }
+
+    /// Turns the append-only log on. In most runs, all nodes then fail at once.
+    fn with_journal(mut self, fsync: Fsync, random: &mut Rng) -> Self {
+        (self.fsync, self.saves) = (Some(fsync), random.u8(..4) == 0);
+        if random.u8(..4) > 0 {
+            (self.severity, self.long_episodes) = (Severity::Unlimited, 0.0);
+            self.duration = self.duration.max(Duration::from_secs(2));
+            self.faults.truncate(3);
+            let (kills, power) = ([Kind::KillAll, Kind::Kill], [Kind::Blackout, Kind::PowerLoss]);
+            self.faults.extend(one_of(random, &[kills, power, power]));
+        }
+        self
+    }
+
+    /// Whether every node keeps what it has synced to its append-only log.
+    pub(super) fn keeps_journals(&self) -> bool {
+        self.fsync.is_some() && !self.faults.contains(&Kind::Wipe)
+    }
+
+    /// Whether the cluster must always be able to show that it has lost nothing.
+    pub(super) fn is_lossless(&self) -> bool {
+        let cuts_power = |kind: &Kind| matches!(kind, Kind::PowerLoss | Kind::Blackout | Kind::CrashInCommit);
+        self.keeps_journals()
+            && self.mode == Mode::Sync
+            && (self.fsync == Some(Fsync::Always)
+                || !self.faults.iter().chain(&self.openings).any(cuts_power))
     }
 
     /// Begins with that episode, on three nodes. It takes the place of most of the random ones.
@@ -135,6 +172,7 @@ impl Setup {
             replicas: one_of(random, &[0, 1, 1, 1, 1, 2, 2]),
             backlog: one_of(random, &["32kb", "256kb", "64mb"]),
             saves: random.u8(..4) == 0 || faults.contains(&Kind::StopAll),
+            fsync: None,
             policy: limits_memory.then_some(one_of(random, POLICIES)),
             tcp_buffers: one_of(random, &[16 << 10, 128 << 10, 1 << 20]),
             delay: one_of(random, &[0, 0, 1, 4]),
@@ -203,6 +241,10 @@ impl Setup {
         }
         if self.mode == Mode::Sync {
             line += " --replication-mode sync";
+        }
+        if let Some(fsync) = self.fsync {
+            line +=
+                &format!(" --appendonly yes --appendfsync {} --auto-aof-rewrite-min-size 16kb", fsync.name());
         }
         if self.writes_without_replicas {
             line += " --min-replicas-to-write 0";

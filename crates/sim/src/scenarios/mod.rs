@@ -7,6 +7,7 @@ mod disks;
 mod eviction;
 mod fencing;
 mod heartbeats;
+mod journal;
 mod liveness;
 mod locks;
 mod membership;

@@ -1,10 +1,11 @@
-//! How far replicas have acknowledged the log of each shard that this node leads.
+//! How far replicas and disks have acknowledged the log of each shard that this node leads.
 //!
 //! This state is outside the shard locks: an acknowledgement never waits for a command, and an event loop reads how far a
 //! log is replicated with atomic loads.
 //!
 //! Invariant: every member of the in-sync set has the log up to [`Progress::replicated`], and so has every replica that joins
-//! the set later. Within an epoch, that offset never decreases while the set has a replica.
+//! the set later. Within an epoch, that offset never decreases while the set has a replica and the settings stay. The same
+//! holds for their disks and [`Progress::synced`].
 
 use std::sync::{
     Arc, Mutex,
@@ -14,7 +15,8 @@ use std::sync::{
     },
 };
 
-use ringfort_cluster::{Epoch, Member, Offset, Shard, ShardId, Topology, Version};
+use ringfort_cluster::{Epoch, Fsync, Member, Offset, Shard, ShardId, Topology, Version, host::mistake};
+use ringfort_journal::{Stored, entry::Position};
 use smallvec::SmallVec;
 
 use super::in_sync::InSync;
@@ -34,13 +36,16 @@ const NOT_LEADING: u64 = 0;
 pub struct AckTable {
     shards: Box<[Arc<Acks>]>,
     is_sync: AtomicBool,
+    holds_replies: AtomicBool,
+    syncs_always: AtomicBool,
     min_replicas: AtomicU8,
 }
 
 impl AckTable {
     pub(super) fn new(shards: u16) -> Self {
         let shards = (0..shards).map(|_| Arc::default()).collect();
-        Self { shards, is_sync: AtomicBool::new(false), min_replicas: AtomicU8::new(0) }
+        let (is_sync, holds_replies, syncs_always, min_replicas) = Default::default();
+        Self { shards, is_sync, holds_replies, syncs_always, min_replicas }
     }
 
     /// The acknowledgements of a shard.
@@ -55,6 +60,18 @@ impl AckTable {
         self.is_sync.load(Acquire)
     }
 
+    /// Whether the replies to writes wait: for replicas in `sync` mode, or for the journal.
+    #[inline]
+    pub fn holds_replies(&self) -> bool {
+        self.holds_replies.load(Acquire)
+    }
+
+    /// Whether they wait for a sync of the journal.
+    #[inline]
+    pub fn syncs_always(&self) -> bool {
+        self.syncs_always.load(Acquire)
+    }
+
     /// The `min-replicas-to-write` in force.
     #[inline]
     pub fn min_replicas(&self) -> u8 {
@@ -64,6 +81,8 @@ impl AckTable {
     /// Adopts the settings of a topology.
     pub fn adopt(&self, topology: &Topology) {
         self.is_sync.store(topology.is_sync(), Release);
+        self.holds_replies.store(topology.is_sync() || topology.fsync().is_some(), Release);
+        self.syncs_always.store(topology.fsync() == Some(Fsync::Always), Release);
         self.min_replicas.store(topology.min_replicas(), Release);
     }
 }
@@ -71,8 +90,13 @@ impl AckTable {
 /// How far the log of one epoch is replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Every in-sync replica has the log up to here. Without such replicas, this is beyond every offset.
+    /// Every in-sync replica has the log up to here, and the journals have it as their policy requires. If there is nothing to
+    /// wait for, this is beyond every offset.
     pub replicated: Offset,
+    /// This node's journal has the log up to here, as its policy requires.
+    pub stored: Offset,
+    /// This node and every in-sync replica have synced the log up to here. Without a journal, this is `replicated`.
+    pub synced: Offset,
     /// Some replica has the log up to here, in sync or not.
     pub furthest: Offset,
     /// The number of in-sync replicas.
@@ -86,6 +110,8 @@ pub struct Acks {
     // Copies of the state for readers. They are written only under its lock.
     epoch: AtomicU64,
     replicated: AtomicU64,
+    stored: AtomicU64,
+    synced: AtomicU64,
     furthest: AtomicU64,
     /// Since when the shard has fewer in-sync replicas than a write needs; 0 if it has enough.
     short_since: AtomicU64,
@@ -98,7 +124,36 @@ struct State {
     /// A replica may acknowledge an epoch before a busy shard has adopted it.
     acked: SmallVec<[(Member, Epoch, Offset); 2]>,
     in_sync: InSync,
+    /// In-sync replicas have died and are still eligible, so nothing more counts as replicated.
+    is_paused: bool,
+    /// How far all in-sync replicas have the log in memory.
     replicated: u64,
+    /// How far they have synced it.
+    synced: u64,
+    is_sync: bool,
+    fsync: Option<Fsync>,
+    /// The state of this node's journal. It is also kept for a replica.
+    own_disk: Stored,
+    /// What the replicas have reported of their journals.
+    disks: SmallVec<[(Member, Stored); 1]>,
+}
+
+/// What a node's journal has of the epoch that this node leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Disk {
+    /// It has synced the log up to here.
+    pub synced: Option<Offset>,
+    /// See [`Stored::has_base`].
+    pub has_base: bool,
+    /// See [`Stored::is_failing`].
+    pub is_failing: bool,
+}
+
+impl Disk {
+    /// Whether a restart after a loss of power would find the shard with the log up to `offset`.
+    pub fn has(self, offset: Offset) -> bool {
+        self.has_base && self.synced >= Some(offset)
+    }
 }
 
 impl State {
@@ -109,6 +164,24 @@ impl State {
     fn of(&self, member: Member) -> Option<Offset> {
         self.acked().find(|acked| acked.0 == member).map(|acked| acked.1)
     }
+
+    fn offset(&self, position: Option<Position>) -> Option<Offset> {
+        position.filter(|position| Some(position.0) == self.epoch).map(|position| position.1)
+    }
+
+    fn disk(&self, Stored { synced, has_base, is_failing, .. }: Stored) -> Disk {
+        Disk { synced: self.offset(synced), has_base, is_failing }
+    }
+
+    fn disk_of(&self, member: Member) -> Disk {
+        self.disk(self.disks.iter().find(|disk| disk.0 == member).map(|disk| disk.1).unwrap_or_default())
+    }
+
+    /// The lowest `offset` of the replicas that writes wait for, but at least `floor`. `None` if there are none.
+    fn least(&self, floor: u64, offset: impl Fn(Member) -> Option<Offset>) -> Option<u64> {
+        let offsets = self.in_sync.members().map(|member| offset(member).map_or(0, |offset| offset.0));
+        offsets.chain(self.is_paused.then_some(0)).min().map(|least| least.max(floor).min(WHOLE_LOG))
+    }
 }
 
 /// Changes.
@@ -118,8 +191,10 @@ impl Acks {
         let mut state = lock(&self.state);
         if state.epoch.replace(shard.epoch) != Some(shard.epoch) {
             self.epoch.store(NOT_LEADING, Release);
-            state.replicated = 0;
+            (state.replicated, state.synced) = (0, 0);
         }
+        (state.is_sync, state.fsync, state.is_paused) =
+            (topology.is_sync(), topology.fsync(), !shard.eligible.is_empty());
         state.in_sync.adopt(shard, |member| topology.is_alive(member));
         self.publish(&mut state);
         if state.in_sync.agreed() >= usize::from(topology.min_replicas()) {
@@ -148,10 +223,28 @@ impl Acks {
         self.publish(&mut state);
     }
 
+    /// Records the state of this node's journal.
+    pub fn note_stored(&self, stored: Stored) {
+        let mut state = lock(&self.state);
+        state.own_disk = stored;
+        if state.epoch.is_some() {
+            self.publish(&mut state);
+        }
+    }
+
+    /// Records the state of a replica's journal.
+    pub fn note_disk(&self, member: Member, stored: Stored) {
+        let mut state = lock(&self.state);
+        state.disks.retain(|disk| disk.0 != member);
+        state.disks.push((member, stored));
+        self.publish(&mut state);
+    }
+
     /// Forgets what a replica has acknowledged, because it may have dropped its copy.
     pub fn forget(&self, member: Member) {
         let mut state = lock(&self.state);
         state.acked.retain(|acked| acked.0 != member);
+        state.disks.retain(|disk| disk.0 != member);
         self.publish(&mut state);
     }
 
@@ -159,9 +252,9 @@ impl Acks {
     /// reached before that. Call it under the shard's lock, with the `end` of its log.
     pub fn join(&self, member: Member, asked: Version, end: Offset) -> Offset {
         let mut state = lock(&self.state);
-        if state.in_sync.members().next().is_none() {
+        if state.in_sync.members().next().is_none() && !state.is_paused {
             // Readers have seen the whole log as replicated.
-            state.replicated = end.0;
+            (state.replicated, state.synced) = (end.0, end.0);
         }
         let from = state.in_sync.join(member, asked, end);
         self.publish(&mut state);
@@ -169,9 +262,29 @@ impl Acks {
     }
 
     fn publish(&self, state: &mut State) {
-        let least = state.in_sync.members().map(|member| state.of(member).map_or(0, |acked| acked.0)).min();
-        state.replicated = state.replicated.max(least.unwrap_or(0));
-        let replicated = if least.is_some() { state.replicated.min(WHOLE_LOG) } else { WHOLE_LOG };
+        let in_memory = state.least(state.replicated, |member| state.of(member));
+        state.replicated = in_memory.unwrap_or(state.replicated);
+        let mut replicated = in_memory.unwrap_or(WHOLE_LOG);
+        let (mut stored, mut synced) = (WHOLE_LOG, replicated);
+        if let Some(fsync) = state.fsync {
+            let on_disks = state.least(state.synced, |member| state.disk_of(member).synced);
+            state.synced = on_disks.unwrap_or(state.synced);
+            let own = |position| state.offset(position).map_or(0, |offset| offset.0);
+            let (disk, on_disks) = (state.own_disk, on_disks.unwrap_or(WHOLE_LOG));
+            stored = own(if fsync == Fsync::Always { disk.synced } else { disk.written });
+            if !mistake("vote_before_sync") {
+                synced = synced.min(on_disks).min(own(disk.synced));
+            }
+            if fsync == Fsync::Always && state.is_sync {
+                replicated = replicated.min(on_disks);
+            }
+            // While the disk fails, reads and the handover go on. Writes also check `stored`.
+            if !disk.is_failing {
+                replicated = replicated.min(stored);
+            }
+        }
+        self.stored.store(stored, Release);
+        self.synced.store(synced, Release);
         let replicas = u8::try_from(state.in_sync.agreed()).unwrap_or(u8::MAX);
         self.replicated.store(replicated << COUNT_BITS | u64::from(replicas), Release);
         self.furthest.store(state.acked().map(|acked| acked.1.0).max().unwrap_or(0), Release);
@@ -188,9 +301,12 @@ impl Acks {
             return None;
         }
         let (packed, furthest) = (self.replicated.load(Acquire), Offset(self.furthest.load(Acquire)));
+        let [stored, synced] = [&self.stored, &self.synced].map(|offset| Offset(offset.load(Acquire)));
         // The offsets may belong to the next epoch by now.
         leads().then_some(Progress {
             replicated: Offset(packed >> COUNT_BITS),
+            stored,
+            synced,
             furthest,
             replicas: packed as u8,
         })
@@ -205,6 +321,22 @@ impl Acks {
     /// How far a replica has acknowledged the epoch that this node leads.
     pub fn of(&self, member: Member) -> Option<Offset> {
         lock(&self.state).of(member)
+    }
+
+    /// The state of this node's journal.
+    pub fn stored(&self) -> Stored {
+        lock(&self.state).own_disk
+    }
+
+    /// What this node's journal has of the epoch that it leads.
+    pub fn own_disk(&self) -> Disk {
+        let state = lock(&self.state);
+        state.disk(state.own_disk)
+    }
+
+    /// What a replica's journal has of the epoch that this node leads.
+    pub fn disk_of(&self, member: Member) -> Disk {
+        lock(&self.state).disk_of(member)
     }
 
     /// How far each replica has acknowledged the epoch that this node leads.

@@ -48,6 +48,8 @@ pub struct Log {
     /// Where the newest record begins, or its group.
     newest: u64,
     readers: Readers,
+    /// The offset up to which the [journal](super::journaling) has its records. Later ones are always kept.
+    journaled: Option<u64>,
 }
 
 /// Whole records that lie together in memory.
@@ -102,7 +104,7 @@ impl Log {
             self.limit = bytes.max(1);
             if self.is_over_limit() {
                 self.trim(self.end);
-                if self.is_over_limit() && self.readers.slowest() >= self.end {
+                if self.is_over_limit() && self.oldest_needed() >= self.end {
                     self.forget();
                 }
             }
@@ -149,6 +151,7 @@ impl Log {
     pub fn keep(&mut self, limit: usize) {
         self.limit = limit;
         if limit == 0 {
+            self.journaled = None;
             self.forget();
         }
         self.trim(self.newest);
@@ -163,7 +166,26 @@ impl Log {
     pub fn restart(&mut self, offset: Offset) {
         self.forget();
         self.remove_readers();
-        (self.end, self.newest) = (offset.0, offset.0);
+        (self.end, self.newest, self.journaled) = (offset.0, offset.0, None);
+    }
+
+    /// The offset up to which the journal has the records; `None` if it does not follow this log.
+    pub(super) fn journaled(&self) -> Option<Offset> {
+        self.journaled.map(Offset)
+    }
+
+    /// Notes that the journal has all records, or that it no longer follows this log.
+    pub(super) fn set_journaled(&mut self, follows: bool) {
+        self.journaled = follows.then_some(self.end);
+    }
+
+    fn oldest_needed(&self) -> u64 {
+        self.readers.slowest().min(self.journaled.unwrap_or(u64::MAX))
+    }
+
+    /// Whether a group of records is open.
+    pub(super) fn is_in_group(&self) -> bool {
+        self.group != Group::None
     }
 
     /// Begins a group of records: a replica gets all that follow up to [`Log::end_group`], or none of them.
@@ -179,6 +201,7 @@ impl Log {
     /// Removes the records of the current group, which began at `start`. No reader may have seen them.
     pub(super) fn truncate(&mut self, start: Offset) {
         assert!(start.0 <= self.end, "a group begins within the log");
+        assert!(self.journaled <= Some(start.0), "the journal gets only complete groups");
         while !self.last.bytes.is_empty() && self.last.begin >= start.0 {
             self.taken -= self.last.taken();
             self.last = self.older.pop_back().unwrap_or_default();
@@ -337,7 +360,7 @@ impl Log {
     /// Drops the oldest chunks until the rest is within the limit. The newest chunk stays, as do the records from offset
     /// `needed` on, and those that a reader needs.
     fn trim(&mut self, needed: u64) {
-        let needed = needed.min(self.readers.slowest());
+        let needed = needed.min(self.oldest_needed());
         while self.taken > self.limit
             && !self.older.is_empty()
             && self.older.get(1).unwrap_or(&self.last).begin <= needed

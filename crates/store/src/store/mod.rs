@@ -23,6 +23,7 @@ pub mod frozen;
 mod heap;
 pub mod in_sync;
 mod item;
+mod journaling;
 pub mod key;
 mod keys;
 pub mod locks;
@@ -79,7 +80,8 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
 };
 
-use ringfort_cluster::{Member, Offset, SLOTS, ShardId};
+use ringfort_cluster::{Member, Offset, SLOTS, ShardId, cold_start::Origin};
+use ringfort_journal::Journal;
 
 use self::{
     acks::AckTable,
@@ -138,6 +140,8 @@ pub struct Store {
     pub throttles: Throttles,
     /// How far replicas have acknowledged the logs.
     pub acks: AckTable,
+    /// The append-only log.
+    pub journal: Journal,
     read_leases: Arc<read_leases::Registry>,
     bin: Bin,
 }
@@ -195,6 +199,7 @@ impl Store {
             classes: Classes::new(shards),
             throttles: Throttles::default(),
             acks,
+            journal: Journal::new(shards),
             read_leases: Arc::new(read_leases::Registry::new(shards)),
             bin: Bin::start(),
         }
@@ -262,7 +267,7 @@ impl Store {
         *lock(&self.shards[usize::from(id.0)]) = shard;
     }
 
-    /// Call this before a shard that may have changed is unlocked. It updates the node's account of memory, limits the
+    /// Call this before a shard that may have changed is unlocked. It updates the node's account of memory, journals and limits the
     /// shard's log, and sends large removed values to be dropped.
     pub fn settle(&self, shard: &mut Shard) {
         let core = &mut shard.core;
@@ -287,6 +292,7 @@ impl Store {
         core.meters.iter_mut().for_each(|meter| meter.charge(end, &self.throttles));
         core.copies.settle();
         if core.log.is_kept() {
+            self.journal_changes(core);
             // Busy shards may take more than their share for as long as others leave them room.
             let budget = self.log_budget.load(Relaxed);
             let is_full = outline::size(self.log_bytes.estimate()) > budget;
@@ -475,6 +481,7 @@ impl Store {
         shard.core.slot_rules = None;
         shard.core.detach_throttles();
         shard.core.log.restart(Offset(0));
+        shard.core.set_origin(Origin::Memory);
     }
 
     /// Drops emptied tables on a thread of its own, so that no request waits for it.

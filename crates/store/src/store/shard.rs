@@ -25,6 +25,7 @@ use super::{
     freshness::Freshness,
     frozen::{Frozen, Overlay},
     heap::{Content, Heap, Replaced},
+    journaling::Journaled,
     key::Key,
     log::Log,
     ordered::{Item, Ordered, Pos},
@@ -96,6 +97,8 @@ pub struct Core {
     pub log: Log,
     /// The epoch of the data: [`Log::end`] is a position in the log of this epoch.
     pub epoch: Epoch,
+    /// Its state in the journal.
+    pub(super) journaled: Journaled,
     /// The read leases that other nodes hold on its keys; `None` if there are none.
     pub(super) read_leases: Option<Box<ReadLeases>>,
     /// The copy follows no epoch below this one: a copy promises that to a leader that looks for a new primary.
@@ -232,6 +235,7 @@ impl Shard {
             sealed_at: Version(0),
             leads_since: Version(0),
             log: Log::default(),
+            journaled: Journaled::default(),
             acks: Arc::default(),
             unreplicated: Unreplicated::default(),
             quotas: Vec::new(),

@@ -70,7 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 49] = [
+pub(super) static INTERNAL: [&Command; 50] = [
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,
@@ -104,6 +104,7 @@ pub(super) static INTERNAL: [&Command; 49] = [
     &super::transactions::shard::IN_THE_WAY,
     &super::wait::UNTIL_REPLICATED,
     &super::wait::UNTIL_DURABLE,
+    &super::wait::UNTIL_SYNCED,
     &super::wait::CONFIRMED,
     &super::scripting::KILL,
     &super::info::KEYSPACE,

@@ -1,6 +1,6 @@
 //! Fields of INFO that never change. Tools expect them, because both Redis and Valkey have them.
 //!
-//! Most describe mechanisms that Ringfort lacks: forks, an append-only file, modules, and a main thread with I/O threads
+//! Most describe mechanisms that Ringfort lacks: forks, modules, and a main thread with I/O threads
 //! beside it. The others are not measured.
 
 /// The constant fields of a section: groups of names, each with their value.
@@ -17,7 +17,6 @@ pub(super) fn of(section: &str) -> &'static [(&'static str, &'static [&'static s
                 "allocator_muzzy",
                 "used_memory_vm_functions",
                 "mem_cluster_links",
-                "mem_aof_buffer",
                 "mem_overhead_db_hashtable_rehashing",
             ],
         )],
@@ -32,16 +31,12 @@ pub(super) fn of(section: &str) -> &'static [(&'static str, &'static [&'static s
                     "current_save_keys_total",
                     "rdb_last_cow_size",
                     "aof_rewrite_scheduled",
-                    "aof_rewrites",
-                    "aof_rewrites_consecutive_failures",
                     "aof_last_cow_size",
                     "module_fork_in_progress",
                     "module_fork_last_cow_size",
                 ],
             ),
             ("0.00", &["current_fork_perc"]),
-            ("-1", &["aof_last_rewrite_time_sec", "aof_current_rewrite_time_sec"]),
-            ("ok", &["aof_last_bgrewrite_status", "aof_last_write_status"]),
         ],
         "Stats" => &[
             (

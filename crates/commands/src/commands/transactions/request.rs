@@ -243,11 +243,6 @@ pub fn discarded(error: &CommandError) -> CommandError {
     CommandError::made(format!("EXECABORT Transaction discarded because of: {error}"))
 }
 
-/// The reply to an `EXEC` that `min-replicas-to-write` refuses.
-pub const NO_REPLICAS: CommandError = CommandError::other(
-    "EXECABORT Transaction discarded because of: NOREPLICAS Not enough good replicas to write.",
-);
-
 #[cfg(test)]
 mod tests {
     use super::*;

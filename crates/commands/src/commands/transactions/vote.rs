@@ -21,12 +21,14 @@ pub enum Vote {
     NoMemory,
     /// The shard has fewer in-sync replicas than a write needs.
     NoReplicas,
+    /// The primary cannot write its append-only log.
+    JournalFails,
     /// The transaction was applied, and the replies to its commands are lost.
     Applied,
 }
 
 impl Vote {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Yes,
         Self::No,
         Self::Busy,
@@ -35,6 +37,7 @@ impl Vote {
         Self::Elsewhere,
         Self::NoMemory,
         Self::NoReplicas,
+        Self::JournalFails,
         Self::Applied,
     ];
 
@@ -48,6 +51,7 @@ impl Vote {
             Self::Elsewhere => "elsewhere",
             Self::NoMemory => "memory",
             Self::NoReplicas => "replicas",
+            Self::JournalFails => "journal",
             Self::Applied => "applied",
         }
     }

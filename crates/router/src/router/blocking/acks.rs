@@ -5,6 +5,7 @@ use ringfort_cluster::{Member, Topology};
 use crate::{
     commands::wait::{WritePosition, is_lost, replicas_kept},
     node::Node,
+    router::gate::Level,
 };
 
 /// Whether the in-sync replicas have a set of writes.
@@ -20,11 +21,16 @@ pub(super) enum InSyncStatus {
     Superseded,
 }
 
-/// Checks whether all in-sync replicas have acknowledged `writes`, and there are at least `replicas` of them.
-pub(super) fn in_sync_status(node: &Node, writes: &[WritePosition], replicas: u8) -> InSyncStatus {
+/// Checks whether `writes` are acknowledged at a level, and there are at least `replicas` in-sync replicas.
+pub(super) fn in_sync_status(
+    node: &Node,
+    writes: &[WritePosition],
+    replicas: u8,
+    level: Level,
+) -> InSyncStatus {
     let status = |(shard, epoch, offset): &WritePosition| match node.store.acks.of(*shard).progress(*epoch) {
         None => InSyncStatus::Superseded,
-        Some(progress) if progress.replicated < *offset => InSyncStatus::Lagging,
+        Some(progress) if level.reached(progress) < *offset => InSyncStatus::Lagging,
         Some(progress) if progress.replicas < replicas => InSyncStatus::TooFew,
         Some(_) => InSyncStatus::Acknowledged,
     };
@@ -40,8 +46,22 @@ pub(super) fn in_current_epoch(
     if shard.contains(epoch, offset) { (id, shard.epoch, offset) } else { position }
 }
 
-/// The number of node failures that all of `writes` survive. `None` if one of them is lost.
-pub(super) fn count_replicas(node: &Node, topology: &Topology, writes: &[WritePosition]) -> Option<u64> {
+/// The copies of a write that are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::router) enum Copies {
+    /// Those in the memory of replicas: the number of node failures that it survives.
+    Replicas,
+    /// Those that journals have synced. Replicas count only after the primary.
+    Disks,
+}
+
+/// The number of copies that all of `writes` have. `None` if one of them is lost.
+pub(super) fn count_copies(
+    node: &Node,
+    topology: &Topology,
+    writes: &[WritePosition],
+    copies: Copies,
+) -> Option<u64> {
     if writes.iter().any(|write| is_lost(topology, *write)) {
         return None;
     }
@@ -50,18 +70,27 @@ pub(super) fn count_replicas(node: &Node, topology: &Topology, writes: &[WritePo
         return Some(0);
     }
     let kept = replicas_kept(topology);
-    Some(writes.iter().map(|write| replicas_with(node, topology, *write, kept)).min().unwrap_or(0) as u64)
+    Some(writes.iter().map(|write| copies_of(node, topology, *write, kept, copies)).min().unwrap_or(0) as u64)
 }
 
-/// The number of replicas that have a write, among the `kept` ones that the shard will have when its moves are complete.
-fn replicas_with(node: &Node, topology: &Topology, (id, epoch, offset): WritePosition, kept: usize) -> usize {
+/// The copies of a write. Only the `kept` replicas count, which the shard will have when its moves are complete.
+fn copies_of(
+    node: &Node,
+    topology: &Topology,
+    (id, epoch, offset): WritePosition,
+    kept: usize,
+    copies: Copies,
+) -> usize {
     let (agreed, acks) = (topology.shard(id), node.store.acks.of(id));
-    let has_acked = |member: Member| acks.of(member) >= Some(offset);
+    let has_acked = |member: Member| match copies {
+        Copies::Replicas => acks.of(member) >= Some(offset),
+        Copies::Disks => acks.disk_of(member).has(offset),
+    };
     // A move may drop a surplus replica at any time, unless it is in sync.
     let may_stay = |member: &Member| agreed.replicas.len() <= kept || agreed.is_in_sync(*member);
     // The shard may have its new role before this event loop has the matching topology.
     let leads = || epoch <= agreed.epoch && acks.progress(agreed.epoch).is_some();
-    if !leads() {
+    if !leads() || copies == Copies::Disks && !acks.own_disk().has(offset) {
         return 0;
     }
     let replicas = agreed.replicas.iter().filter_map(|node| topology.alive(node));
@@ -69,5 +98,5 @@ fn replicas_with(node: &Node, topology: &Topology, (id, epoch, offset): WritePos
     // A move may keep any of the in-sync replicas. Replicas that join later have the write by then.
     let lagging = acks.awaited().into_iter().filter(|member| !has_acked(*member)).count();
     // Another thread may have begun the next epoch meanwhile.
-    if leads() { acked.min(kept.saturating_sub(lagging)) } else { 0 }
+    if leads() { acked.min(kept.saturating_sub(lagging)) + usize::from(copies == Copies::Disks) } else { 0 }
 }

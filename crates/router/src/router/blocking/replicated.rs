@@ -10,13 +10,14 @@
 use std::sync::Arc;
 
 use ringfort_cluster::{Epoch, Offset, ShardId};
+use ringfort_journal::Restriction;
 use ringfort_protocol::{Args, OwnedArgs};
 
-use super::acks::{InSyncStatus, count_replicas, in_current_epoch, in_sync_status};
+use super::acks::{Copies, InSyncStatus, count_copies, in_current_epoch, in_sync_status};
 use crate::{
     commands::{
         self, Command, CommandError, Gather, Reply,
-        wait::{UNTIL_DURABLE, UNTIL_REPLICATED, WritePosition, is_lost},
+        wait::{UNTIL_DURABLE, UNTIL_REPLICATED, UNTIL_SYNCED, WritePosition, is_lost},
     },
     router::{
         Executed, LogPositions, OwnedRequest, PendingId, ReplyTo, Request, Router,
@@ -32,6 +33,8 @@ const UNREPLICATED_LIMIT: usize = 100_000;
 /// Arguments of [`UNTIL_REPLICATED`] for each shard: its id, an epoch and an offset.
 const ARGS_PER_SHARD: usize = 3;
 
+const NOT_STORED: CommandError = CommandError::other("UNKNOWN The append-only log of the shard has failed");
+
 const TOO_FEW: CommandError = CommandError::other("UNKNOWN The shard has had too few replicas for too long");
 
 /// The acknowledgements that a request waits for.
@@ -46,12 +49,24 @@ pub(in crate::router) struct Goals {
 #[derive(Debug)]
 pub(in crate::router) enum Until {
     /// At least this many. The reply is the actual count.
-    Count(u64),
+    Count(u64, Copies),
     /// All in-sync replicas, which are at least this many. The reply says whether that has happened.
     Durable(u8),
     /// All in-sync replicas, since a failover may promote any of them. The reply is held here until then. If the shard changes
     /// hands, the request is repeated, so it must be idempotent.
-    InSync(Answer, Need),
+    InSync(Answer, Need, Level),
+}
+
+impl Goals {
+    /// The level of the gate at which they may first be reached.
+    fn level(&self) -> Level {
+        match self.until {
+            Until::Count(_, Copies::Replicas) => Level::Any,
+            Until::Count(_, Copies::Disks) => Level::Synced,
+            Until::Durable(_) => Level::All,
+            Until::InSync(.., level) => level,
+        }
+    }
 }
 
 /// The arguments of WAIT.
@@ -102,7 +117,7 @@ impl Router {
         self.dispatch(id, &request.as_request(), &[], place);
     }
 
-    /// Runs [`UNTIL_REPLICATED`] or [`UNTIL_DURABLE`] for shards that this node serves.
+    /// Runs [`UNTIL_REPLICATED`], [`UNTIL_SYNCED`] or [`UNTIL_DURABLE`] for shards that this node serves.
     pub(in crate::router) fn await_replicas(
         &mut self,
         request: &Request<'_>,
@@ -118,9 +133,10 @@ impl Router {
             out.error(&CommandError::other("ERR too many clients wait for replicas"));
             return Executed::Done(LogPositions::new());
         }
-        let until = match request.command.name == UNTIL_DURABLE.name {
-            true => Until::Durable(u8::try_from(replicas).unwrap_or(u8::MAX)),
-            false => Until::Count(replicas),
+        let until = match request.command.name {
+            name if name == UNTIL_DURABLE.name => Until::Durable(u8::try_from(replicas).unwrap_or(u8::MAX)),
+            name if name == UNTIL_SYNCED.name => Until::Count(replicas, Copies::Disks),
+            _ => Until::Count(replicas, Copies::Replicas),
         };
         self.wait_for_replicas(id, Goals { until, shards });
         Executed::Waits
@@ -128,7 +144,7 @@ impl Router {
 
     /// Makes a pending request wait for replicas, unless its goals are reached already.
     pub(in crate::router) fn wait_for_replicas(&mut self, id: PendingId, goals: Goals) {
-        let level = if matches!(goals.until, Until::Count(_)) { Level::Any } else { Level::All };
+        let level = goals.level();
         self.set_state(id, State::Unreplicated(goals.into()));
         self.check_and_watch(id, Some(level));
     }
@@ -172,7 +188,13 @@ impl Router {
     pub(in crate::router) fn check_replica_waits(&mut self) {
         if self.waits_for_replicas() {
             let waiting: Vec<PendingId> = self.pending.unreplicated().iter().copied().collect();
-            waiting.into_iter().for_each(|id| self.check_replicas(id));
+            for id in waiting {
+                self.check_replicas(id);
+                // The request for a sync is lost if a link breaks.
+                if self.goals_of(id).is_some_and(|goals| goals.level() == Level::Synced) {
+                    self.request_acks(Level::Synced);
+                }
+            }
         }
     }
 
@@ -183,12 +205,12 @@ impl Router {
             // The new primary has to count.
             return self.reroute_replica_wait(id);
         }
-        let replicas = match &goals.until {
-            Until::Count(replicas) => *replicas,
+        let (replicas, copies) = match &goals.until {
+            Until::Count(replicas, copies) => (*replicas, *copies),
             Until::Durable(replicas) => return self.check_durable(id, *replicas),
-            Until::InSync(_, need) => return self.check_in_sync(id, *need),
+            Until::InSync(_, need, _) => return self.check_in_sync(id, *need),
         };
-        let count = count_replicas(&self.node, self.routes.topology(), &goals.shards);
+        let count = count_copies(&self.node, self.routes.topology(), &goals.shards, copies);
         if count.is_none_or(|count| count >= replicas) || self.node.lease.is_retired() {
             self.finish(id, count_reply(count.unwrap_or(0)).into());
         }
@@ -212,8 +234,10 @@ impl Router {
         let is_lost = goals.shards.iter().any(|goal| is_lost(self.topology(), *goal));
         // Without a lease, another node may have been promoted, and an empty in-sync set proves nothing.
         let is_durable = !is_lost
-            && in_sync_status(&self.node, &self.current_positions(goals), replicas)
-                == InSyncStatus::Acknowledged
+            && [Level::All, Level::Stored].into_iter().all(|level| {
+                in_sync_status(&self.node, &self.current_positions(goals), replicas, level)
+                    == InSyncStatus::Acknowledged
+            })
             && self.node.lease.confirms(self.node.clock.boot());
         if is_durable || is_lost || self.is_overdue(id) || self.node.lease.is_retired() {
             self.finish(id, count_reply(is_durable.into()).into());
@@ -223,14 +247,19 @@ impl Router {
     /// Releases a held reply if all in-sync replicas have its log positions.
     fn check_in_sync(&mut self, id: PendingId, need: Need) {
         let Some(goals) = self.goals_of(id) else { return };
-        match in_sync_status(&self.node, &goals.shards, need.replicas(&self.node.store.acks)) {
+        match in_sync_status(&self.node, &goals.shards, need.replicas(&self.node.store.acks), goals.level()) {
             InSyncStatus::Superseded => return self.reroute_replica_wait(id),
             InSyncStatus::Acknowledged if !self.node.lease.is_retired() => {}
+            InSyncStatus::Lagging
+                if self.is_overdue(id) && self.node.store.journal.has(Restriction::Failing) =>
+            {
+                return self.finish(id, NOT_STORED.into());
+            }
             InSyncStatus::TooFew if self.is_overdue(id) => return self.finish(id, TOO_FEW.into()),
             InSyncStatus::Acknowledged | InSyncStatus::TooFew | InSyncStatus::Lagging => return,
         }
         if let State::Unreplicated(goals) = self.set_state(id, State::Dispatching)
-            && let Until::InSync(answer, _) = goals.until
+            && let Until::InSync(answer, ..) = goals.until
         {
             self.finish(id, answer);
         }
@@ -243,7 +272,9 @@ impl Router {
             // The requester has asked the other shards too, and no longer needs this reply.
             Until::InSync(..) => return self.finish(id, Answer::default()),
             Until::Durable(_) => 0,
-            Until::Count(_) => count_replicas(&self.node, self.routes.topology(), &goals.shards).unwrap_or(0),
+            Until::Count(_, copies) => {
+                count_copies(&self.node, self.routes.topology(), &goals.shards, copies).unwrap_or(0)
+            }
         };
         self.finish(id, count_reply(count).into());
     }
@@ -269,7 +300,7 @@ pub(in crate::router) fn shards(args: Args<'_>, shards: u16) -> Vec<ShardId> {
     goals.iter().map(|goal| goal.0).collect()
 }
 
-fn encode_args(command: &Command, replicas: u64, goals: &[WritePosition]) -> OwnedArgs {
+pub(super) fn encode_args(command: &Command, replicas: u64, goals: &[WritePosition]) -> OwnedArgs {
     let mut words = vec![command.name.to_owned(), replicas.to_string()];
     for (shard, epoch, offset) in goals {
         words.extend([shard.to_string(), epoch.to_string(), offset.to_string()]);

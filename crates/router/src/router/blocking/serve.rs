@@ -187,8 +187,8 @@ impl Router {
         }
 
         let (mut written, mut changes) = (LogPositions::new(), Changes::new());
+        node.store.end_groups(&mut guards);
         for (guard, before) in guards.iter_mut().zip(log_ends) {
-            guard.core.log.end_group();
             self.outbox.note_logged(settle(node, guard, before, &mut written, &mut self.waiters));
             changes.extend(take_changes(guard));
         }

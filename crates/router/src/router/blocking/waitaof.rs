@@ -1,25 +1,52 @@
-//! WAITAOF with a number of replicas above 0. No node has an append-only file, so it waits until it times out or is ended.
+//! WAITAOF. It counts disks as [WAIT](super::replicated) counts replicas.
+
+use std::sync::Arc;
 
 use ringfort_protocol::Resp;
 
+use super::replicated::{encode_args, until_replicated};
 use crate::{
-    commands::waitaof::NOTHING_SYNCED,
+    commands::{
+        wait::{UNTIL_SYNCED, WritePosition},
+        waitaof::WaitAof,
+    },
     router::{
-        ReplyTo, Router,
+        LogPositions, ReplyTo, Router,
         routing::{Steps, WaitEnd},
     },
 };
 
 impl Router {
-    /// Blocks a client for `millis` milliseconds; 0 means until it is unblocked or disconnects.
-    pub fn wait_for_aof(&mut self, reply_to: ReplyTo, millis: u64) {
-        self.spawn_for(reply_to, |steps, _| async move {
-            steps.with(move |router, id| router.start_client_wait(id, millis)).await;
+    /// Runs WAITAOF for a connection whose writes have reached `written`. `None` means that a write is lost or in doubt.
+    pub fn wait_for_aof(&mut self, reply_to: ReplyTo, wait: WaitAof, written: Option<&[WritePosition]>) {
+        let topology = self.topology();
+        let positions: Option<LogPositions> = match written {
+            _ if topology.fsync().is_none() && wait.disks > 0 => None,
+            // Without writes, it waits until every shard has a base.
+            Some([]) if topology.fsync().is_some() => {
+                Some(topology.shards().map(|(id, shard)| (id, shard.epoch, shard.began_at())).collect())
+            }
+            Some(written) if topology.fsync().is_some() => Some(written.into()),
+            _ => return self.complete(reply_to, WaitAof::reply(0), LogPositions::new()),
+        };
+        self.spawn_for(reply_to, move |steps, request| async move {
+            steps.with(move |router, id| router.start_client_wait(id, wait.timeout_ms)).await;
             steps.notify_waiting().await;
-            match steps.until(Steps::ending).await {
-                WaitEnd::Unblocked => WaitEnd::Unblocked.reply(Resp::V2).into(),
-                _ => NOTHING_SYNCED.to_vec().into(),
+            let disks = if let Some(positions) = positions {
+                let count = request.step(&UNTIL_SYNCED, encode_args(&UNTIL_SYNCED, wait.disks, &positions));
+                parse_count(&until_replicated(steps.clone(), Arc::new(count)).await.reply)
+            } else {
+                steps.until(Steps::ending).await;
+                None
+            };
+            match steps.ending() {
+                Some(WaitEnd::Unblocked) => WaitEnd::Unblocked.reply(Resp::V2).into(),
+                _ => WaitAof::reply(disks.unwrap_or(0)).into(),
             }
         });
     }
+}
+
+fn parse_count(reply: &[u8]) -> Option<u64> {
+    std::str::from_utf8(reply).ok()?.strip_prefix(':')?.trim_end().parse().ok()
 }

@@ -51,7 +51,9 @@ impl Router {
             }
         }
         let mut written = LogPositions::new();
+        guards.iter_mut().for_each(|shard| shard.core.log.begin_group());
         self.run_each(handler, request, &mut guards, out, &mut written);
+        node.store.end_groups(&mut guards);
         if writes {
             self.invalidate_flushed(&guards, false);
         }

@@ -99,8 +99,8 @@ impl Router {
             }
         }
         let (mut written, mut changes) = (LogPositions::new(), Changes::new());
+        node.store.end_groups(&mut guards);
         for (guard, before) in guards.iter_mut().zip(before) {
-            guard.core.log.end_group();
             if before.needs_settling(guard) {
                 self.outbox.note_logged(settle(
                     &node,

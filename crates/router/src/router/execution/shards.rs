@@ -84,10 +84,10 @@ impl LogGroups {
         waiters: &mut impl ChangedKeys,
     ) -> bool {
         debug_assert_eq!(guards.len(), self.0.len(), "each locked shard has a group");
+        node.store.end_groups(guards);
         let mut logged = false;
         for (shard, (id, before)) in guards.iter_mut().zip(self.0) {
             debug_assert_eq!(shard.core.id, id, "groups and guards are in the same order");
-            shard.core.log.end_group();
             logged |= settle(node, shard, before, written, waiters);
         }
         logged

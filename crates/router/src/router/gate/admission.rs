@@ -1,34 +1,59 @@
-//! Enforces `min-replicas-to-write`: a write runs only if its shards have that many in-sync replicas.
+//! Admits a write only if it can be acknowledged: its shards have `min-replicas-to-write` in-sync replicas, and the journal
+//! keeps up.
 
 use std::time::Duration;
 
 use ringfort_cluster::ShardId;
+use ringfort_journal::Restriction;
 
-use crate::{commands::transactions::request::Call, router::Router, store::Key};
+use crate::{
+    commands::{CommandError, transactions::request::Call},
+    router::Router,
+    store::Key,
+};
 
 /// In `sync` mode, writes wait for this long after a shard has lost a replica before they are refused. A replica that was
 /// only paused or busy is back within that time.
 const REPLICA_GRACE: Duration = Duration::from_secs(1);
 
-/// Whether shards have enough in-sync replicas for a write. Of several results, the greatest applies.
+/// Whether a write can be acknowledged. Of several results, the greatest applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::router) enum Quorum {
     /// The write may run.
     Met,
-    /// A replica may be back soon: retry the write.
+    /// A replica or the journal may catch up soon: retry the write.
     Later,
-    /// Refuse the write.
+    /// Refuse the write, for lack of replicas.
     Missing,
+    /// Refuse the write, because the journal fails.
+    JournalFails,
+}
+
+impl Quorum {
+    /// The error with which the write is refused.
+    pub(in crate::router) fn refusal(self) -> Option<CommandError> {
+        match self {
+            Self::Met | Self::Later => None,
+            Self::Missing => Some(CommandError::NoReplicas),
+            Self::JournalFails => Some(CommandError::JournalFails),
+        }
+    }
 }
 
 impl Router {
     /// Checks the shards of these keys. Without keys, all shards of this node count.
     #[inline]
     pub(in crate::router) fn quorum_for(&self, keys: &[Key<'_>]) -> Quorum {
+        if self.may_lack_quorum() { self.check_shards(keys) } else { Quorum::Met }
+    }
+
+    #[inline]
+    fn may_lack_quorum(&self) -> bool {
+        self.node.store.acks.min_replicas() > 0 || self.node.store.journal.is_restricted()
+    }
+
+    fn check_shards(&self, keys: &[Key<'_>]) -> Quorum {
         let store = &self.node.store;
-        if store.acks.min_replicas() == 0 {
-            return Quorum::Met;
-        }
         let worst = match keys {
             [] => (0..store.shards()).map(|shard| self.quorum_of(ShardId(shard))).max(),
             keys => keys.iter().map(|key| self.quorum_of(store.shard_of(key.slot))).max(),
@@ -36,15 +61,20 @@ impl Router {
         worst.unwrap_or(Quorum::Met)
     }
 
-    /// Whether a write of a script is refused.
-    pub(in crate::router) fn lacks_replicas(&self, call: &Call<'_>) -> bool {
-        self.node.store.acks.min_replicas() > 0
-            && self.quorum_for(&self.keys(call.command, call.args)) == Quorum::Missing
+    /// The error with which a write of a script is refused.
+    pub(in crate::router) fn refusal_of(&self, call: &Call<'_>) -> Option<CommandError> {
+        self.may_lack_quorum().then(|| self.check_shards(&self.keys(call.command, call.args)))?.refusal()
     }
 
     /// Checks one shard. A shard of another node is checked there.
     #[inline]
     pub(in crate::router) fn quorum_of(&self, shard: ShardId) -> Quorum {
+        if self.node.store.journal.is_restricted() && self.is_here(shard) {
+            // A shard with an in-sync replica is handed over.
+            let is_stuck = self.node.store.journal.has(Restriction::Failing)
+                && self.topology().shard(shard).in_sync.len() == 1;
+            return if is_stuck { Quorum::JournalFails } else { Quorum::Later };
+        }
         let Some(since) = self.node.store.acks.of(shard).short_since() else { return Quorum::Met };
         let is_recent = Duration::from_nanos(self.now.boot.saturating_sub(since)) < REPLICA_GRACE;
         if is_recent && self.is_sync() { Quorum::Later } else { Quorum::Missing }

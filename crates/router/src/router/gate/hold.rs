@@ -28,7 +28,7 @@ impl Router {
         positions: &[WritePosition],
         syncs_writes: bool,
     ) -> Option<Need> {
-        if positions.is_empty() || !(syncs_writes || self.is_sync()) {
+        if positions.is_empty() || !(syncs_writes || self.node.store.acks.holds_replies()) {
             return None;
         }
         let need = match command.run {
@@ -37,7 +37,8 @@ impl Router {
             _ if !command.may_write() => self.is_sync().then_some(Need::Read)?,
             _ if mistake("reply_before_acknowledgement") => return None,
             _ if syncs_writes => Need::SyncWrite,
-            _ => Need::Write,
+            _ if self.is_sync() => Need::Write,
+            _ => Need::Stored,
         };
         (!self.lets_pass(positions, need)).then_some(need)
     }
@@ -125,16 +126,27 @@ impl Router {
 
     fn hold_output(&mut self, positions: LogPositions, need: Need, held: Held) {
         let deadline = Some(self.now.instant() + HOLD_TIMEOUT);
-        self.enter_gate(Condition { positions, level: Level::All, need, deadline }, held);
+        self.enter_gate(Condition { positions, level: need.level(), need, deadline }, held);
     }
 
     fn enter_gate(&mut self, condition: Condition, held: Held) {
-        let bytes = held.bytes();
+        let (bytes, level) = (held.bytes(), condition.level);
         match self.gate.insert(&self.node.store.acks, condition, held, bytes) {
             Some(event) => self.handle_gate_event(event),
-            // Replication has to request an acknowledgement for records that it has sent already.
-            None => self.outbox.note_logged(true),
+            None => self.request_acks(level),
         }
+    }
+
+    /// Requests the acknowledgements of a level at the end of the turn, also for records that were sent already.
+    pub(in crate::router) fn request_acks(&mut self, level: Level) {
+        let (store, needs_all_disks) = (&self.node.store, level == Level::Synced);
+        if needs_all_disks || store.acks.syncs_always() {
+            store.journal.request_sync();
+            if needs_all_disks || self.is_sync() {
+                self.node.ack_signal.request_sync();
+            }
+        }
+        self.outbox.note_logged(true);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Holds output back until replicas have the log positions that it depends on.
+//! Holds output back until replicas and the journal have the log positions that it depends on.
 //!
 //! A command runs at once, and returns the positions of its writes. In `sync` mode these include the unreplicated writes that
 //! it has [seen](crate::store::Core::observe). Its reply, its messages and its invalidations then wait at the gate of the
@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //!
-//! - Output leaves only if all in-sync replicas have its positions, in the epoch of these positions.
+//! - Output leaves only if all in-sync replicas have its positions, in the epoch of these positions. In `async`
+//!   mode with a journal, the reply to a write waits only for that.
 //! - If this node does not lead that epoch, the shard's current primary decides whether its history has the positions.
 //!   Output that it does not confirm in time is replaced by an error. No request runs again.
 //! - Output for one shard leaves in the order of the log.
@@ -16,7 +17,7 @@
 //! | [`queues`] | the waiting entries, by shard and offset |
 //! | [`output`] | the kinds of output that wait |
 //! | [`hold`] | holds output, and releases it |
-//! | [`admission`] | `min-replicas-to-write` |
+//! | [`admission`] | `min-replicas-to-write`, and the restrictions of the journal |
 
 mod admission;
 mod hold;

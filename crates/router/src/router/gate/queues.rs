@@ -8,19 +8,42 @@ use std::collections::VecDeque;
 use ringfort_cluster::{Epoch, Offset, ShardId, lease::BootTime};
 use slab::Slab;
 
-use crate::{commands::wait::WritePosition, router::LogPositions, store::acks::AckTable};
+use crate::{
+    commands::wait::WritePosition,
+    router::LogPositions,
+    store::acks::{AckTable, Progress},
+};
 
 /// An empty gate keeps room for this many entries, and an empty queue for this many tickets.
 const ENTRIES_KEPT: usize = 1024;
 const TICKETS_KEPT: usize = 16;
 
-/// The replicas whose acknowledgement an entry waits for.
+/// The acknowledgements that an entry waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::router) enum Level {
-    /// The first one.
+    /// That of the first replica.
     Any,
-    /// All that are in sync.
+    /// See [`Progress::replicated`].
     All,
+    /// See [`Progress::stored`].
+    Stored,
+    /// See [`Progress::synced`].
+    Synced,
+}
+
+impl Level {
+    const COUNT: usize = 4;
+
+    /// How far the log is acknowledged at this level.
+    #[inline]
+    pub(in crate::router) fn reached(self, progress: Progress) -> Offset {
+        match self {
+            Self::Any => progress.furthest,
+            Self::All => progress.replicated,
+            Self::Stored => progress.stored,
+            Self::Synced => progress.synced,
+        }
+    }
 }
 
 /// How many in-sync replicas a shard must have for output to leave.
@@ -29,6 +52,8 @@ pub enum Need {
     /// Any number: the output only shows data.
     #[default]
     Read,
+    /// Any number, and they need not have the write: only the primary's journal must.
+    Stored,
     /// `min-replicas-to-write`.
     Write,
     /// `min-replicas-to-write`, but at least one: the client has asked for synchronous writes.
@@ -39,7 +64,7 @@ impl Need {
     /// The number by the current settings.
     pub(in crate::router) fn replicas(self, acks: &AckTable) -> u8 {
         match self {
-            Self::Read => 0,
+            Self::Read | Self::Stored => 0,
             Self::Write => acks.min_replicas(),
             Self::SyncWrite => acks.min_replicas().max(1),
         }
@@ -48,8 +73,19 @@ impl Need {
     /// Whether this node knows that a position is replicated as needed.
     pub(in crate::router) fn is_met(self, acks: &AckTable, (shard, epoch, offset): WritePosition) -> bool {
         let progress = acks.of(shard).progress(epoch);
-        progress
-            .is_some_and(|progress| progress.replicated >= offset && progress.replicas >= self.replicas(acks))
+        progress.is_some_and(|progress| {
+            self.level().reached(progress) >= offset && self.is_backed(acks, progress, offset)
+        })
+    }
+
+    /// The level at which output with this need waits.
+    pub(in crate::router) fn level(self) -> Level {
+        if self == Self::Stored { Level::Stored } else { Level::All }
+    }
+
+    /// Whether there are enough replicas, and a write is in the journal. A level can be reached without either.
+    fn is_backed(self, acks: &AckTable, progress: Progress, offset: Offset) -> bool {
+        self == Self::Read || progress.replicas >= self.replicas(acks) && progress.stored >= offset
     }
 }
 
@@ -84,7 +120,7 @@ pub(in crate::router) enum Event {
 struct Entry<T> {
     sequence: u64,
     condition: Condition,
-    /// The in-sync replicas have its next position, but they are too few.
+    /// The in-sync replicas have its next position, but they are too few, or the journal fails.
     is_starved: bool,
     bytes: usize,
     payload: T,
@@ -109,7 +145,7 @@ pub(in crate::router) struct Queues<T> {
     entries: Slab<Entry<T>>,
     last_sequence: u64,
     bytes: usize,
-    /// Two for each shard, one of each [`Level`]. They are created when they are first needed.
+    /// One for each shard and [`Level`]. They are created when they are first needed.
     queues: Vec<Queue>,
     /// The queues that may have tickets.
     active: Vec<(ShardId, Level)>,
@@ -127,7 +163,7 @@ impl<T> Default for Queues<T> {
 }
 
 fn index(shard: ShardId, level: Level) -> usize {
-    2 * usize::from(shard.0) + level as usize
+    Level::COUNT * usize::from(shard.0) + level as usize
 }
 
 impl<T> Queues<T> {
@@ -144,7 +180,7 @@ impl<T> Queues<T> {
     /// Whether output with this position may leave now, without overtaking an entry.
     #[inline]
     pub(in crate::router) fn lets_pass(&self, acks: &AckTable, position: WritePosition, need: Need) -> bool {
-        need.is_met(acks, position) && !self.has_earlier(position, Level::All)
+        need.is_met(acks, position) && !self.has_earlier(position, need.level())
     }
 
     fn has_earlier(&self, (shard, epoch, offset): WritePosition, level: Level) -> bool {
@@ -209,10 +245,7 @@ impl<T> Queues<T> {
             let queue = &mut self.queues[index(shard, level)];
             let is_due = |ticket: &mut Ticket| {
                 let (epoch, offset) = ticket.position;
-                acks.of(shard).progress(epoch).is_none_or(|progress| match level {
-                    Level::Any => progress.furthest >= offset,
-                    Level::All => progress.replicated >= offset,
-                })
+                acks.of(shard).progress(epoch).is_none_or(|progress| level.reached(progress) >= offset)
             };
             if let Some(ticket) = queue.tickets.pop_front_if(is_due) {
                 if let Some(event) = self.advance(acks, ticket.id, true) {
@@ -245,13 +278,12 @@ impl<T> Queues<T> {
                 }
                 return Some(Event::Superseded(id));
             };
-            let reached = if level == Level::Any { progress.furthest } else { progress.replicated };
-            if reached < offset || !is_first && self.has_earlier(position, level) {
+            if level.reached(progress) < offset || !is_first && self.has_earlier(position, level) {
                 self.enqueue(position, level, id);
                 return None;
             }
             let entry = &mut self.entries[id.index];
-            if progress.replicas < need.replicas(acks) {
+            if !need.is_backed(acks, progress, offset) {
                 entry.is_starved = true;
                 return None;
             }

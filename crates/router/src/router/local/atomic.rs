@@ -10,7 +10,7 @@ use crate::{
     clients::PortKind,
     commands::{
         Flags, Reply, Run,
-        transactions::request::{Call, Condition, NO_REPLICAS, Transaction, discarded},
+        transactions::request::{Call, Condition, Transaction, discarded},
     },
     router::{
         ConnKey, LogPositions, PendingId, Request, Router, ShardIds,
@@ -130,8 +130,11 @@ impl Router {
         match self.quorum_for(keys) {
             Quorum::Met => {}
             _ if !transaction.calls.iter().any(|call| call.command.may_write()) => {}
-            Quorum::Later => return Executed::NotServing,
-            Quorum::Missing => return refuse(&NO_REPLICAS, out),
+            quorum => {
+                return quorum
+                    .refusal()
+                    .map_or(Executed::NotServing, |error| refuse(&discarded(&error), out));
+            }
         }
         let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
         let has_scripts = || transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_)));

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use ringfort_cluster::ShardId;
+use ringfort_journal::Restriction;
 
 use crate::{
     commands::{Command, Run},
@@ -89,7 +90,9 @@ impl Router {
     /// Whether a request waits for shards of this node that are under backpressure, directly or behind an earlier write.
     pub(in crate::router) fn is_under_backpressure(&self, id: PendingId) -> bool {
         let throttles = &self.node.store.throttles;
-        let is_paced = self.node.pubsub.pressure().was_full_lately();
+        let journal = &self.node.store.journal;
+        let is_paced = self.node.pubsub.pressure().was_full_lately()
+            || journal.is_restricted() && !journal.has(Restriction::Failing);
         let Some(pending) = self.pending.get(id).filter(|_| is_paced || throttles.may_apply()) else {
             return false;
         };

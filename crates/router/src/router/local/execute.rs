@@ -84,12 +84,13 @@ impl Router {
             Run::OnShards => self.original_command(request.command, request.args).0,
             _ => request.command,
         };
-        match command.may_write().then(|| self.quorum_for(keys))? {
-            Quorum::Met => None,
+        let quorum =
+            command.may_write().then(|| self.quorum_for(keys)).filter(|quorum| *quorum != Quorum::Met)?;
+        match quorum.refusal() {
             // A script is refused at its first write.
-            Quorum::Missing if matches!(command.run, Run::Script(_)) => None,
-            Quorum::Missing if !request.waited => Some(refuse(&CommandError::NoReplicas, out)),
-            Quorum::Later | Quorum::Missing => Some(Executed::NotServing),
+            Some(_) if matches!(command.run, Run::Script(_)) => None,
+            Some(error) if !request.waited => Some(refuse(&error, out)),
+            _ => Some(Executed::NotServing),
         }
     }
 

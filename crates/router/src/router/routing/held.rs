@@ -47,6 +47,8 @@ const CUT_OFF: CommandError =
 const STALE_LOGIN: CommandError =
     CommandError::other("LOADING The users have changed while this node was away: connect and log in again");
 
+const REPLAYING: CommandError = CommandError::other("LOADING Redis is loading the dataset in memory");
+
 const KEYS_LOCKED: CommandError =
     CommandError::other("TRYAGAIN Transactions hold the keys, and waiting for them took too long");
 
@@ -249,6 +251,8 @@ impl Router {
             return Some(CommandError::OutOfMemory.into());
         } else if self.waits_for_transactions(&request) {
             KEYS_LOCKED
+        } else if self.node.snapshots.loads.is_replaying() {
+            REPLAYING
         } else {
             NO_PRIMARY
         };

@@ -89,8 +89,11 @@ impl Calls {
         }
         let call = called(args, self.db, self.rules)?;
         self.rights.check_in_script(router, &call)?;
-        if call.command.flags.has(Flags::WRITE) && !self.has_written && router.lacks_replicas(&call) {
-            return Err(CommandError::NoReplicas);
+        if call.command.flags.has(Flags::WRITE)
+            && !self.has_written
+            && let Some(error) = router.refusal_of(&call)
+        {
+            return Err(error);
         }
         if !self.has_written && !self.rules.ignores_memory && call.needs_memory(&router.node.store) {
             router.check_memory(&call, self.rules.exceeded)?;

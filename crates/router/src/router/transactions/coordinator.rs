@@ -42,6 +42,7 @@ impl Verdict {
             Some(Vote::Stale) => Self::Final(Outcome::Stale),
             Some(Vote::Elsewhere) => Self::Final(Outcome::Elsewhere),
             Some(Vote::NoMemory) => Self::Final(Outcome::Refused(CommandError::OutOfMemory)),
+            Some(Vote::JournalFails) => Self::Final(Outcome::Refused(CommandError::JournalFails)),
             Some(Vote::NoReplicas) => Self::Final(Outcome::Refused(CommandError::NoReplicas)),
             None if answer.reply.starts_with(b"-UNKNOWN ") => Self::Unknown,
             Some(Vote::Applied) | None => {

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     commands::{
         CommandError, Gather, Reply, Run, Spread,
-        transactions::request::{Call, Condition, NO_REPLICAS, Transaction, discarded},
+        transactions::request::{Call, Condition, Transaction, discarded},
     },
     router::{
         LogPositions, OwnedRequest, Request, Router,
@@ -143,7 +143,9 @@ pub(super) async fn run_by_shard(
         Ok(Outcome::Changed | Outcome::Stale) => return fail(Failed::Changed),
         Ok(Outcome::Elsewhere) => return fail(Failed::Moved),
         Ok(Outcome::Refused(error)) if error.is_out_of_memory() => return fail(discarded(&error).into()),
-        Ok(Outcome::Refused(CommandError::NoReplicas)) => return fail(NO_REPLICAS.into()),
+        Ok(Outcome::Refused(error @ (CommandError::NoReplicas | CommandError::JournalFails))) => {
+            return fail(discarded(&error).into());
+        }
         Ok(Outcome::Refused(error)) => return fail(error.into()),
         Err(shard) => {
             let calls = plans.iter().filter_map(|plan| plan.works.get(&shard)).flat_map(|work| &work.calls);

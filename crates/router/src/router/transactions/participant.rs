@@ -122,6 +122,7 @@ impl<'a, H: Host> Participant<'a, H> {
         match self.host.quorum() {
             Quorum::Later if !only_reads => return None,
             Quorum::Missing if !only_reads => return Some(Vote::NoReplicas),
+            Quorum::JournalFails if !only_reads => return Some(Vote::JournalFails),
             _ => {}
         }
         let Ok(transaction) = Transaction::parse(part) else { return Some(Vote::No) };

@@ -23,7 +23,7 @@ use crate::{
         Executed, LogPositions, PendingId, Request, Router,
         blocking::{Goals, Until},
         execution::{Guards, Room, RunContext, settle},
-        gate::{Need, Quorum},
+        gate::{Level, Need, Quorum},
         routing::Answer,
     },
     store::{Key, Role, Shard, throttle::Priority},
@@ -44,6 +44,8 @@ struct Served {
     awaited: LogPositions,
     /// Whether these count as a write for `min-replicas-to-write`.
     awaits_write: bool,
+    /// Whether they must survive a loss of power. Otherwise one shard could keep a transaction that another has lost.
+    awaits_sync: bool,
     may_have_released: bool,
 }
 
@@ -85,7 +87,7 @@ impl Router {
             };
             reply
         };
-        let Served { written, awaited, awaits_write, may_have_released } = served;
+        let Served { written, awaited, awaits_write, awaits_sync, may_have_released } = served;
         // Requests may wait for a key that was released. A request that must itself wait has released nothing, and two
         // such requests on two event loops would wake each other without end.
         if may_have_released {
@@ -97,7 +99,9 @@ impl Router {
             return Executed::Done(written);
         };
         let need = if awaits_write { Need::Write } else { Need::Read };
-        let until = Until::InSync(Answer { reply, written, walked: None }, need);
+        let level =
+            if awaits_sync && node.topology.load().fsync().is_some() { Level::Synced } else { Level::All };
+        let until = Until::InSync(Answer { reply, written, walked: None }, need, level);
         self.wait_for_replicas(id, Goals { until, shards: awaited });
         Executed::Waits
     }
@@ -188,6 +192,7 @@ impl Router {
             Timing::NotYet => return None,
             Timing::OnceReplicated => {
                 served.awaited.push(position);
+                served.awaits_sync = true;
                 served.awaits_write |= ends_reads && is_prepare;
                 if is_commit && served.written.len() == positions {
                     // The part was applied earlier, and WAIT needs a position that covers it.

@@ -181,6 +181,9 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 }
 
 pub(super) fn before_write(file: &File, range: Range<u64>) -> io::Result<()> {
+    if machine::is_disk_full() && range.end > file.metadata()?.len() {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
     on(process::current_machine(), |volume| volume.before_write(file, range))
 }
 

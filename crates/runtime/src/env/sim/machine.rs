@@ -19,7 +19,7 @@ pub const CLIENT: MachineId = 250;
 pub struct Disk {
     /// How long one sync takes.
     pub sync_time: Duration,
-    /// Whether files that are new or have grown fail to sync.
+    /// Whether files fail to grow, and new ones to sync.
     pub is_full: bool,
 }
 
@@ -52,6 +52,8 @@ pub(super) struct Machine {
     pub(super) volume: Option<Volume>,
     /// Whether it has lost power, and so neither sends nor receives.
     pub(super) is_off: bool,
+    /// How often it has lost power.
+    pub(super) boots: u64,
     /// The machines to whose addresses its name resolves.
     records: Vec<MachineId>,
 }
@@ -67,6 +69,7 @@ pub fn add() -> MachineId {
             oscillator,
             volume: None,
             is_off: false,
+            boots: 0,
             records,
         });
         world.machines.len() - 1
@@ -108,6 +111,16 @@ impl World {
 fn current() -> Condition {
     let machine = process::current_machine();
     with(|world| world.machines.get(machine).map(|machine| machine.condition).unwrap_or_default())
+}
+
+/// How often the machine that runs the caller has lost power.
+pub fn boots() -> u64 {
+    let machine = process::current_machine();
+    with(|world| world.machines[machine].boots)
+}
+
+pub(super) fn is_disk_full() -> bool {
+    current().disk.is_full
 }
 
 pub(super) fn sync_disk(allocates: bool) -> io::Result<()> {

@@ -267,6 +267,7 @@ pub fn end(machine: MachineId, status: i32) {
 pub fn power_off(machine: MachineId) {
     with(|world| {
         world.machines[machine].is_off = true;
+        world.machines[machine].boots += 1;
         world.tcp.forget(machine);
     });
     end(machine, KILLED);

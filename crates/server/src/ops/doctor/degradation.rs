@@ -42,6 +42,10 @@ fn advice(cause: Cause) -> (&'static str, &'static str) {
             "The last known addresses are used, so a node that gets a new address cannot be reached",
             "getent hosts HOST # on these machines; check the name servers in /etc/resolv.conf",
         ),
+        Cause::JournalFails => (
+            "The node hands its shards over, and refuses writes to the others with MISCONF. It recovers once the disk works",
+            "df DATA_DIR # on that machine; free space or repair the disk. INFO persistence has the error",
+        ),
         Cause::SlowDisk => (
             "Every change of the topology waits for the disks of a quorum of voters",
             "iostat -x 1 # on that machine; move the data directory to a faster or less busy disk",

@@ -356,7 +356,7 @@ mod tests {
 
     /// The excess of a class with a share of 6,400 bytes, on a node with one primary and one replica.
     fn excess(in_primary: u64, in_replica: u64) -> u64 {
-        let ledger = Ledger::new(Arc::new("shop prefix=shop: max=10%".parse().unwrap()), 2);
+        let ledger = Ledger::new(Arc::new(KeyClasses::parse("shop prefix=shop: max=10%").unwrap()), 2);
         for (shard, role, bytes) in [(0, Role::Primary, in_primary), (1, Role::Replica, in_replica)] {
             ledger.change_role(ShardId(shard), Role::Absent, role);
             ledger.publish(ShardId(shard), role, ClassId(0), Tally { keys: 1, dated: 0, bytes });

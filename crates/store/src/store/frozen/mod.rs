@@ -300,7 +300,7 @@ impl Shard {
     }
 
     /// Whether the shard is frozen. It thaws first if the reader is gone.
-    pub(super) fn is_frozen(&mut self) -> bool {
+    pub fn is_frozen(&mut self) -> bool {
         if self.core.frozen.as_ref().is_some_and(|frozen| frozen.reader.strong_count() == 0) {
             self.thaw();
         }

@@ -1,0 +1,273 @@
+//! Reads the files that an earlier process has left.
+//!
+//! The entries count up to the first frame that is missing or corrupt. If a later frame or a base shows that the journal was
+//! synced beyond that point, the files are *damaged*. Otherwise they have a *torn tail*, which is cut off.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+};
+
+use ringfort_cluster::{
+    ShardId,
+    cold_start::Origin,
+    host::{self, mistake},
+};
+
+use crate::{
+    Directory, Lsn,
+    catalog::{Base, Catalog},
+    directory,
+    entry::{Entry, Kind, Position, Stamp, entries},
+    frame::{Found, Reader},
+};
+
+/// Follows the entries of one shard from a known position.
+#[derive(Clone, Copy, Debug)]
+struct Chain {
+    position: Position,
+    /// The latest entries belong to another copy, whose base was never completed.
+    is_broken: bool,
+}
+
+impl Chain {
+    fn new(position: Position) -> Self {
+        Self { position, is_broken: false }
+    }
+
+    /// Returns whether an entry continues the copy.
+    fn follow(&mut self, entry: &Entry<'_>) -> bool {
+        self.is_broken = match entry.kind {
+            Kind::Records => self.is_broken || entry.position.1 != self.position.1,
+            _ => entry.position != self.position,
+        };
+        if !self.is_broken {
+            self.position = entry.end();
+        }
+        !self.is_broken
+    }
+}
+
+/// A copy of a shard that the files can rebuild.
+#[derive(Debug)]
+pub struct SavedCopy {
+    /// The position of its base, or at which it had no keys.
+    pub start: Position,
+    /// The records that rebuild its state at `start`, apart from its keys.
+    pub prelude: Vec<u8>,
+    /// Whether its keys at `start` are in the base.
+    pub has_base: bool,
+    /// The entries after this LSN continue it.
+    from: Lsn,
+    chain: Chain,
+    stamp: Stamp,
+}
+
+impl SavedCopy {
+    fn new(from: Lsn, entry: &Entry<'_>, has_base: bool) -> Option<Self> {
+        let ((stamp, prelude), start) = (Stamp::split(entry.body)?, entry.position);
+        Some(Self { start, prelude: prelude.to_vec(), has_base, from, chain: Chain::new(start), stamp })
+    }
+}
+
+/// What the files hold of one shard.
+#[derive(Debug, Default)]
+struct Saved {
+    base: Option<Base>,
+    copy: Option<SavedCopy>,
+    /// Its base is unreadable, or the segment that continues it is missing.
+    is_damaged: bool,
+}
+
+impl Saved {
+    fn note(&mut self, end: Lsn, entry: &Entry<'_>) {
+        match (entry.kind, &mut self.copy) {
+            _ if self.base.is_some_and(|base| end <= base.lsn) => {}
+            (Kind::Empty, _) => (self.copy, self.is_damaged) = (SavedCopy::new(end, entry, false), false),
+            (Kind::Drop, _) => self.copy = None,
+            (kind, Some(copy)) => {
+                if copy.chain.follow(entry) && kind == Kind::Start {
+                    copy.stamp = Stamp::split(entry.body).map_or(copy.stamp, |(stamp, _)| stamp);
+                }
+            }
+            (_, None) => {}
+        }
+    }
+}
+
+/// The checked files of a journal.
+#[derive(Debug)]
+pub struct Recovery {
+    directory: Directory,
+    shards: Vec<Saved>,
+    /// Each segment with the length of its valid part.
+    segments: Vec<(Lsn, u64)>,
+    /// The end of the entries that count.
+    valid_end: Lsn,
+    /// The highest LSN that is known to have been synced.
+    synced: Lsn,
+    /// The end of the last frame that was found.
+    found_end: Lsn,
+}
+
+impl Recovery {
+    /// Verifies all segments and the heads of all bases. Changes no file.
+    pub fn scan(directory: &Directory, shards: u16) -> io::Result<Self> {
+        let shards =
+            (0..shards).map(|id| read_head(directory, ShardId(id))).collect::<io::Result<Vec<_>>>()?;
+        let synced = shards.iter().filter_map(|saved| Some(saved.base?.lsn)).max().unwrap_or(0);
+        let starts = directory.segments()?;
+        let first = starts.first().copied().unwrap_or(synced);
+        let (directory, segments) = (directory.clone(), Vec::new());
+        let mut this = Self { directory, shards, segments, valid_end: first, synced, found_end: first };
+        for saved in &mut this.shards {
+            saved.is_damaged |= saved.base.is_some_and(|base| base.lsn < first);
+        }
+        starts.into_iter().try_for_each(|start| this.scan_segment(start))?;
+        Ok(this)
+    }
+
+    fn scan_segment(&mut self, start: Lsn) -> io::Result<()> {
+        let (mut reader, mut valid_len) = (self.directory.read(&self.directory.segment(start))?, 0);
+        loop {
+            let (frame, is_valid) = match reader.read()? {
+                Found::Valid(frame) => (frame, true),
+                Found::Corrupt(frame) => (frame, false),
+                Found::Garbage => continue,
+                Found::End => break,
+            };
+            let end = frame.lsn + reader.entries().len() as u64;
+            (self.synced, self.found_end) = (self.synced.max(frame.synced), self.found_end.max(end));
+            if is_valid && (frame.lsn == self.valid_end || mistake("skip_hole_in_journal")) {
+                for (end, entry) in entries(reader.entries(), frame.lsn) {
+                    if let Some(saved) = self.shards.get_mut(usize::from(entry.shard.0)) {
+                        saved.note(end, &entry);
+                    }
+                }
+                (self.valid_end, valid_len) = (end, reader.offset());
+            }
+        }
+        self.segments.push((start, valid_len));
+        Ok(())
+    }
+
+    /// Whether entries that were synced are missing or corrupt.
+    fn has_hole(&self) -> bool {
+        self.synced > self.valid_end
+    }
+
+    /// Whether any file is damaged, apart from the marks that [earlier damage](crate::Journal::discard) has left.
+    pub fn is_damaged(&self) -> bool {
+        let is_new = |saved: &Saved| saved.is_damaged && saved.base.is_some_and(|base| base.bytes > 0);
+        self.has_hole() || self.shards.iter().any(is_new)
+    }
+
+    /// The LSN at which the journal continues. After a hole it is beyond all files, so all bases are rewritten.
+    pub(crate) fn end(&self) -> Lsn {
+        if self.has_hole() { self.synced.max(self.found_end) + 1 } else { self.valid_end }
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.segments.iter().map(|(_, len)| len).sum()
+    }
+
+    pub(crate) fn describe(&self, catalog: &mut Catalog) {
+        for (id, saved) in catalog.shards().zip(&self.shards) {
+            catalog.set_base(id, saved.base);
+            catalog
+                .reset(id, saved.copy.as_ref().filter(|_| !saved.is_damaged).map(|copy| copy.chain.position));
+        }
+    }
+
+    /// Cuts off a torn tail, and syncs the rest. Fails if the segments cannot be continued.
+    pub(crate) fn repair(&self) -> io::Result<()> {
+        (0..self.shards.len() as u16)
+            .try_for_each(|id| directory::remove(&self.directory.unfinished_base(ShardId(id))))?;
+        if self.has_hole() {
+            return Err(io::Error::other(format!("a segment is damaged at LSN {}", self.valid_end)));
+        }
+        for &(start, valid_len) in &self.segments {
+            let path = self.directory.segment(start);
+            let file = File::options().write(true).open(&path)?;
+            let bytes = file.metadata()?.len() - valid_len;
+            if bytes > 0 {
+                tracing::warn!(file = %path.display(), bytes, "cutting off the torn tail of the append-only log");
+                file.set_len(valid_len)?;
+            }
+            if start < self.valid_end { host::sync_data(&file) } else { directory::remove(&path) }?;
+        }
+        self.directory.sync()
+    }
+
+    /// The copy of a shard, if there is one.
+    pub fn copy(&self, shard: ShardId) -> Option<&SavedCopy> {
+        self.shards[usize::from(shard.0)].copy.as_ref()
+    }
+
+    /// How far that copy, or its absence, can be trusted under this boot id.
+    pub fn origin(&self, shard: ShardId, boot: u64) -> Origin {
+        let saved = &self.shards[usize::from(shard.0)];
+        match &saved.copy {
+            _ if saved.is_damaged || self.has_hole() => Origin::Damaged,
+            None => Origin::Memory,
+            Some(copy) if copy.chain.is_broken && copy.stamp.origin != Origin::Damaged => Origin::Outdated,
+            Some(copy) => copy.stamp.origin_at(boot, self.found_end > self.valid_end),
+        }
+    }
+
+    /// The keys in the base of a shard. They are not verified yet.
+    pub fn open_base(&self, shard: ShardId) -> io::Result<impl Read + use<>> {
+        let mut reader = self.directory.read(&self.directory.base(shard))?;
+        reader.read()?;
+        Ok(reader.into_rest())
+    }
+
+    /// Passes each [`Kind::Records`] that continues a copy to `apply`, in order.
+    pub fn replay(&self, mut apply: impl FnMut(&Entry<'_>)) -> io::Result<()> {
+        let begin = |saved: &Saved| saved.copy.as_ref().map(|copy| (copy.from, Chain::new(copy.start)));
+        let mut chains: Vec<_> = self.shards.iter().map(begin).collect();
+        let mut next = self.segments.first().map_or(self.valid_end, |first| first.0);
+        for &(start, valid_len) in self.segments.iter().filter(|segment| segment.0 < self.valid_end) {
+            let mut reader = self.directory.read(&self.directory.segment(start))?;
+            while reader.offset() < valid_len {
+                match reader.read()? {
+                    Found::Valid(frame) if frame.lsn == next => {}
+                    Found::End => break,
+                    _ => continue,
+                }
+                for (end, entry) in entries(reader.entries(), next) {
+                    if let Some(Some((from, chain))) = chains.get_mut(usize::from(entry.shard.0))
+                        && end > *from
+                        && chain.follow(&entry)
+                        && entry.kind == Kind::Records
+                    {
+                        apply(&entry);
+                    }
+                }
+                next += reader.entries().len() as u64;
+            }
+        }
+        match next == self.valid_end || mistake("skip_hole_in_journal") {
+            true => Ok(()),
+            false => Err(io::Error::other("the append-only log has changed while it was being read")),
+        }
+    }
+}
+
+/// Reads the frame with which the base of a shard begins.
+fn read_head(directory: &Directory, shard: ShardId) -> io::Result<Saved> {
+    let path = directory.base(shard);
+    let bytes = match path.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Saved::default()),
+        metadata => metadata?.len(),
+    };
+    let mut reader: Reader = directory.read(&path)?;
+    let copy = match reader.read()? {
+        Found::Valid(frame) => {
+            entries(reader.entries(), 0).next().and_then(|(_, entry)| SavedCopy::new(frame.lsn, &entry, true))
+        }
+        _ => None,
+    };
+    let base = Base { lsn: copy.as_ref().map_or(0, |copy| copy.from), bytes, memory: 0 };
+    Ok(Saved { base: Some(base), is_damaged: copy.is_none(), copy })
+}
