@@ -17,7 +17,8 @@
 //! Beside the requests:
 //!
 //! - [`control`] agrees with the other nodes on the topology (crate `ringfort_cluster`), and runs failover and placement.
-//! - [`snapshots`] saves and loads shards, in the format of [`dump`]. [`import`] brings data in from Redis and Valkey.
+//! - [`snapshots`] saves and loads shards, in the format of [`dump`]. [`journaling`] keeps the append-only log.
+//! - [`import`] brings data in from Redis and Valkey.
 //! - [`ops`] serves metrics, health checks and the console on the admin port.
 //! - [`server`] starts and stops all of it. [`node`] has the state that the threads share, and [`config`] the settings.
 //!
@@ -34,7 +35,7 @@ pub use ringfort_import::import;
 pub use ringfort_lua::scripting;
 pub use ringfort_net::net;
 pub use ringfort_node::{acl, bus, clients, config, node, pubsub, telemetry, tls};
-pub use ringfort_replication::{outlet, replication, snapshots};
+pub use ringfort_replication::{journaling, outlet, replication, snapshots};
 pub use ringfort_router::{router, session};
 pub use ringfort_runtime::{env, log, runtime};
 pub use ringfort_server::{ops, server};

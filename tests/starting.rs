@@ -92,9 +92,9 @@ fn a_mistake_is_told_with_its_place_before_anything_is_done() {
         refusal(&["--config", &path], &[]),
         format!("ringfort: {path}, line 2: unknown directive 'maxmemmory'; did you mean maxmemory?\n")
     );
-    let (_directory, path) = file("appendonly yes\n");
+    let (_directory, path) = file("cluster-enabled no\n");
     let text = refusal(&[], &[("RINGFORT_CONFIG", &path)]);
-    assert!(text.starts_with(&format!("ringfort: {path}, line 1: appendonly yes: ")), "{text}");
+    assert!(text.starts_with(&format!("ringfort: {path}, line 1: cluster-enabled no: ")), "{text}");
     assert_eq!(
         refusal(&["--port", "1"], &[("RINGFORT_MAXMEMORY", "lots")]),
         "ringfort: --maxmemory lots (or RINGFORT_MAXMEMORY): argument must be a memory value; write it as in 512mb or \

@@ -57,7 +57,7 @@ impl Placement {
 
 /// The wanted placement of every shard, by number.
 ///
-/// `gone` are dead nodes that are not expected back. They, draining nodes and those of weight 0 get nothing; if no
+/// `gone` are nodes that cannot keep their copies. They, draining nodes and those of weight 0 get nothing; if no
 /// others are left, all placements are empty.
 pub fn place(topology: &Topology, gone: &BTreeSet<NodeId>) -> Vec<Placement> {
     let mut copies = Copies::now(topology, gone);
@@ -112,7 +112,7 @@ impl<'a> Copies<'a> {
     fn now(topology: &'a Topology, gone: &BTreeSet<NodeId>) -> Self {
         let held: BTreeSet<NodeId> = topology.shards.iter().flat_map(nodes_of).collect();
         let may_hold = |(id, node): &(&NodeId, &Node)| {
-            let stays = takes(node) || (held.contains(id) && !gone.contains(id));
+            let stays = !gone.contains(id) && (takes(node) || held.contains(id));
             stays && !node.draining && node.info.weight > 0
         };
         let (holders, zone_sizes) = holders(topology, topology.nodes.iter().filter(may_hold));

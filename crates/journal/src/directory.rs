@@ -131,6 +131,7 @@ impl Directory {
                 fs::hard_link(file, link)?;
             }
         }
+        aside.ancestors().take(3).try_for_each(host::sync_directory)?;
         Ok(aside)
     }
 

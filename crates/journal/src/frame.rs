@@ -96,8 +96,8 @@ impl Reader {
             self.offset += 1;
             return Ok(Found::Garbage);
         }
-        let is_cut = len > left;
-        if is_cut && !mistake("replay_part_of_frame") {
+        let takes_any = mistake("replay_part_of_frame");
+        if len > left && !takes_any {
             return Ok(Found::End);
         }
         let len = len.min(left);
@@ -105,7 +105,7 @@ impl Reader {
         self.input.read_exact(&mut self.entries)?;
         self.offset += HEAD as u64 + len;
         let frame = Frame { lsn, synced };
-        Ok(if is_cut || xxh3_64(&self.entries) == of_entries {
+        Ok(if takes_any || xxh3_64(&self.entries) == of_entries {
             Found::Valid(frame)
         } else {
             Found::Corrupt(frame)

@@ -25,6 +25,8 @@ mod frame;
 mod journal;
 mod queue;
 mod recovery;
+#[cfg(test)]
+mod tests;
 
 pub use self::{
     base::BaseFile,

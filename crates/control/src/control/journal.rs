@@ -47,6 +47,9 @@ impl Control {
     /// Turns the cluster's append-only log on, because this node was started with it. A start never weakens the policy.
     pub(super) async fn require_journal(self: Arc<Self>, fsync: Fsync) {
         let is_given = self.node.config.load().given.contains(&"appendfsync");
+        if !self.node.topology.load().supports(codec::JOURNAL) {
+            tracing::warn!("the append-only log stays off until all nodes are upgraded");
+        }
         let mut versions = self.tell.subscribe();
         loop {
             let topology = self.node.topology.load_full();

@@ -102,7 +102,7 @@ struct Orphan {
     waited: Duration,
 }
 
-/// For how many shards each absent node is needed, as far as the snapshots on this node's disk tell.
+/// For how many shards each absent node is needed: for its append-only log, or for a snapshot that this node knows of.
 pub(super) fn awaited(node: &Node, topology: &Topology) -> BTreeMap<NodeId, usize> {
     let mut awaited = BTreeMap::new();
     let mut orphans = topology.shards().filter(|(_, shard)| shard.primary.is_none()).peekable();
@@ -113,10 +113,17 @@ pub(super) fn awaited(node: &Node, topology: &Topology) -> BTreeMap<NodeId, usiz
     restoring.configure(node, topology);
     restoring.known.extend(topology.nodes.keys().filter_map(|id| Some((topology.alive(id)?, Vec::new()))));
     restoring.note(node.member(), kept::list(node));
-    for (id, _) in orphans {
-        if let Source::Away(node) = restoring.source(topology, id, None, Duration::ZERO)
-            && topology.alive(&node).is_none()
-        {
+    for (id, shard) in orphans {
+        let has_journal = shard
+            .eligible
+            .iter()
+            .copied()
+            .filter(|node| topology.fsync().is_some() && shard.is_held_by(node));
+        let has_snapshot = match restoring.source(topology, id, None, Duration::ZERO) {
+            Source::Away(node) => Some(node),
+            _ => None,
+        };
+        if let Some(node) = has_journal.chain(has_snapshot).find(|node| topology.alive(node).is_none()) {
             *awaited.entry(node).or_default() += 1;
         }
     }

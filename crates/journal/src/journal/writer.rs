@@ -131,6 +131,8 @@ impl Journal {
         let writer = &state.writer;
         state.mode == Mode::On
             && writer.writing_since.is_none()
+            // Under `always`, nothing gains from a write before the next sync can start.
+            && !(writer.is_syncing() && state.wanted == Some(Fsync::Always))
             && (writer.wants_rotation
                 || writer.recorded < writer.synced
                 || self.is_sync_requested.load(Acquire)

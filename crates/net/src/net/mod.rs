@@ -803,6 +803,10 @@ impl EventLoop {
             }
         }
         let serves = self.router.borrow_mut().end_turn();
+        if self.has_logged.get() {
+            // The journal writes while the replies of earlier turns are sent.
+            self.node.store.journal.flush();
+        }
         let mut spare = self.spare.borrow_mut();
         let (mut bytes_out, mut writes) = (0, 0);
         for whom in owed.drain(..) {
@@ -837,7 +841,6 @@ impl EventLoop {
             link.flush(&mut router, peer);
         }
         if self.has_logged.take() {
-            self.node.store.journal.flush();
             self.shipper.try_ship();
         }
         self.account_router(&router, spare.bytes());

@@ -859,11 +859,8 @@ mod tests {
     #[test]
     fn what_is_settled_takes_its_one_value_only() {
         let mut settings = Settings::default();
-        let append_only = find("APPENDONLY").unwrap();
-        assert_eq!((append_only.parse)(&mut settings, "no"), Ok(()));
-        assert_eq!(
-            (append_only.parse)(&mut settings, "yes").unwrap_err(),
-            "the only supported value is 'no'"
-        );
+        let daemonize = find("DAEMONIZE").unwrap();
+        assert_eq!((daemonize.parse)(&mut settings, "no"), Ok(()));
+        assert_eq!((daemonize.parse)(&mut settings, "yes").unwrap_err(), "the only supported value is 'no'");
     }
 }

@@ -362,7 +362,7 @@ mod tests {
         let names: Vec<_> = passed_over.iter().map(|line| (line.line, line.name.as_str())).collect();
         assert_eq!(names, [(4, "hz"), (5, "logfile"), (6, "activerehashing")]);
         for text in
-            ["appendonly yes", "cluster-enabled no", "replicaof 10.0.0.1 6379", "save 60", "rdma-port 1"]
+            ["appendonly maybe", "cluster-enabled no", "replicaof 10.0.0.1 6379", "save 60", "rdma-port 1"]
         {
             assert!(error(text).starts_with(&format!("line 1: {text}: ")), "{}", error(text));
         }

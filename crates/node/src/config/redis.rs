@@ -145,10 +145,10 @@ mod tests {
 
     #[test]
     fn what_changes_nothing_is_passed_over_and_what_promises_something_is_not() {
-        for (name, value) in [("hz", "50"), ("RDMA-port", "0"), ("appendonly", "NO"), ("databases", "4")] {
+        for (name, value) in [("hz", "50"), ("RDMA-port", "0"), ("databases", "4")] {
             assert_eq!(judge(name, value), Verdict::PassOver, "{name} {value}");
         }
-        for (name, value) in [("appendonly", "yes"), ("rdma-port", "1"), ("databases", "17")] {
+        for (name, value) in [("rdma-port", "1"), ("databases", "17")] {
             assert!(matches!(judge(name, value), Verdict::Refuse(_)), "{name} {value}");
         }
         assert_eq!(judge("daemonize", "yes"), Verdict::Warn(FOREGROUND));

@@ -92,10 +92,11 @@ fn log_limit(node: &Node, topology: &Topology) -> usize {
     let has_replicas = topology.nodes.len() > 1 && topology.settings.replicas > 0
         || topology.shards.iter().any(|shard| !shard.replicas.is_empty());
     let budget = node.memory.room_for_logs(&node.store, &node.config.load());
+    let is_replicated = has_replicas || node.outlets.load(Ordering::Acquire) > 0;
+    let is_journaled = node.store.journal.is_wanted();
+    node.store.set_short_logs(is_journaled && !is_replicated);
     node.store.set_log_budget(budget);
-    let is_followed =
-        has_replicas || node.outlets.load(Ordering::Acquire) > 0 || node.store.journal.is_wanted();
-    if is_followed { (budget / topology.shards.len()).max(1) } else { 0 }
+    if is_replicated || is_journaled { (budget / topology.shards.len()).max(1) } else { 0 }
 }
 
 /// Keeps logs from now on if somebody follows them, and none otherwise. Returns `false` if other threads had shards locked,

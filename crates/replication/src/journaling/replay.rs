@@ -76,6 +76,10 @@ fn rebuild(node: &Node, recovery: &Recovery, shards: Vec<Shard>, boot: u64) -> i
             rebuild.apply(node, entry.body);
         }
     })?;
+    rebuilds.iter_mut().flatten().for_each(|rebuild| rebuild.apply(node, &[]));
+    if rebuilds.iter().flatten().any(|rebuild| rebuild.result.is_err()) {
+        keep_damaged_files(node);
+    }
     Ok(rebuilds.into_iter().flatten().map(|rebuild| rebuild.finish(node, recovery, boot)).collect())
 }
 
@@ -106,13 +110,11 @@ impl Rebuild {
         node.store.settle(&mut self.shard);
     }
 
-    fn finish(mut self, node: &Node, recovery: &Recovery, boot: u64) -> Shard {
-        self.apply(node, &[]);
+    fn finish(self, node: &Node, recovery: &Recovery, boot: u64) -> Shard {
         let (id, mut shard) = (self.shard.core.id, self.shard);
         shard.core.set_origin(recovery.origin(id, boot));
         if let Err(error) = self.result {
             tracing::error!(shard = %id, %error, "a shard cannot be loaded from the append-only log");
-            keep_damaged_files(node);
             node.store.journal.note_loaded(id, None);
             node.store.drop_copy(&mut shard);
             shard.core.epoch = Epoch(0);

@@ -428,7 +428,7 @@ pub const METRICS: &[Metric] = &[
         Kind::Gauge,
         &["cause"],
         "Faults that this node observes, by cause: `isolated`, `tcp-unreachable`, `tcp-relayed`, `udp-blocked`, \
-         `name-lookup-fails`, `slow-disk` or `flapping`. A fault that concerns other nodes counts once for each.",
+         `name-lookup-fails`, `aof-fails`, `slow-disk` or `flapping`. A fault that concerns other nodes counts once for each.",
         degradations,
     ),
     labelled(
@@ -452,6 +452,10 @@ pub const METRICS: &[Metric] = &[
     ),
     count("replication_throttled_writes_total", "Writes that waited for replicas to catch up.", |stats| {
         &stats.throttled
+    }),
+    gauge("aof_size_bytes", "Size of the append-only log, bases included.", |facts| {
+        let figures = facts.node.store.journal.figures();
+        (figures.base_bytes + figures.segment_bytes) as f64
     }),
     gauge("snapshots_last_failed", "Whether the last snapshot could not be saved: 1 or 0.", |facts| {
         flag(facts.node.snapshots.has_failed())

@@ -193,7 +193,7 @@ fn with_always_a_loss_of_power_loses_nothing() {
 fn a_loss_of_power_splits_no_command_and_is_reported() {
     for mistake in ["replay_part_of_frame", "trust_journal_after_reboot"] {
         sim::assert_catches(mistake, async || {
-            crash_under_load(&start(1, "").await, 6, 12, Cluster::power_off).await
+            crash_under_load(&start(1, "--shards 64").await, 40, 12, Cluster::power_off).await
         });
     }
 }

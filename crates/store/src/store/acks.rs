@@ -15,7 +15,7 @@ use std::sync::{
     },
 };
 
-use ringfort_cluster::{Epoch, Fsync, Member, Offset, Shard, ShardId, Topology, Version, host::mistake};
+use ringfort_cluster::{Epoch, Fsync, Member, Offset, Shard, ShardId, Topology, Version};
 use ringfort_journal::{Stored, entry::Position};
 use smallvec::SmallVec;
 
@@ -272,9 +272,7 @@ impl Acks {
             let own = |position| state.offset(position).map_or(0, |offset| offset.0);
             let (disk, on_disks) = (state.own_disk, on_disks.unwrap_or(WHOLE_LOG));
             stored = own(if fsync == Fsync::Always { disk.synced } else { disk.written });
-            if !mistake("vote_before_sync") {
-                synced = synced.min(on_disks).min(own(disk.synced));
-            }
+            synced = synced.min(on_disks).min(own(disk.synced));
             if fsync == Fsync::Always && state.is_sync {
                 replicated = replicated.min(on_disks);
             }

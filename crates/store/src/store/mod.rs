@@ -114,6 +114,8 @@ pub struct Store {
     slot_rules: slot_rules::NodeRules,
     /// Bytes that the logs of all shards may take together.
     log_budget: AtomicUsize,
+    /// Whether only the journal reads the logs, so that they need no backlog.
+    has_short_logs: AtomicBool,
     /// Bytes that the logs of all shards take.
     log_bytes: ByteSum,
     /// Whether a log that was over its limit was sent on since [`Store::trim_logs`] last ran.
@@ -160,6 +162,9 @@ pub struct Estimate {
 /// About how many of the latest evictions count for the mean age of evicted keys.
 const RECENT: u64 = 256;
 
+/// The budget of logs that only the journal reads. With less, they would allocate for almost every record.
+const SHORT_LOGS: usize = 4 << 20;
+
 /// No shard's log takes more than one part in this many of the budget.
 const BUSY_SHARE: usize = 8;
 
@@ -186,6 +191,7 @@ impl Store {
             hash_seed,
             slot_rules: Default::default(),
             log_budget: AtomicUsize::new(0),
+            has_short_logs: AtomicBool::new(false),
             log_bytes: ByteSum::default(),
             has_sent_logs: AtomicBool::new(false),
             outlines: Outlines::new(shards),
@@ -371,7 +377,13 @@ impl Store {
 
     /// Sets how many bytes the logs of all shards may take together.
     pub fn set_log_budget(&self, bytes: usize) {
-        self.log_budget.store(bytes, Relaxed);
+        let is_short = self.has_short_logs.load(Relaxed);
+        self.log_budget.store(if is_short { bytes.min(SHORT_LOGS) } else { bytes }, Relaxed);
+    }
+
+    /// Sets whether only the journal reads the logs. It applies from the next [`Store::set_log_budget`] on.
+    pub fn set_short_logs(&self, are_short: bool) {
+        self.has_short_logs.store(are_short, Relaxed);
     }
 
     /// Bytes that the logs of all shards take.

@@ -1,9 +1,11 @@
 //! Puts output into the gate, and delivers it when acknowledgements arrive or its time is up.
 
+use std::time::Duration;
+
 use ringfort_cluster::host::mistake;
 
 use super::{
-    Held, Level, Need, ReplyRun,
+    Held, Level, Need, Quorum, ReplyRun,
     output::unconfirmed,
     queues::{Condition, EntryId, Event},
 };
@@ -16,6 +18,9 @@ use crate::{
         routing::{Answer, HOLD_TIMEOUT, State},
     },
 };
+
+/// How long a reply waits for a failed journal, if no replica can take over. A compaction often frees a full disk by then.
+const JOURNAL_GRACE: Duration = Duration::from_secs(2);
 
 /// Deciding what waits.
 impl Router {
@@ -185,7 +190,14 @@ impl Router {
         let (now, is_cut_off) = (self.now.instant(), self.is_cut_off());
         self.give_up(|router, condition, held| match held {
             Held::Check { id, sequence, .. } => !router.is_pending(*id, *sequence),
-            _ => is_cut_off || condition.deadline.is_some_and(|deadline| deadline <= now),
+            _ => {
+                let is_stuck = condition
+                    .positions
+                    .last()
+                    .is_some_and(|position| router.quorum_of(position.0) == Quorum::JournalFails);
+                let earlier_by = if is_stuck { HOLD_TIMEOUT - JOURNAL_GRACE } else { Duration::ZERO };
+                is_cut_off || condition.deadline.is_some_and(|deadline| deadline <= now + earlier_by)
+            }
         });
     }
 

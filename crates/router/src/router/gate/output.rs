@@ -16,8 +16,15 @@ const UNCONFIRMED_WRITE: CommandError = CommandError::other(
     "UNKNOWN The replicas have not confirmed this write; whether it survives is not known",
 );
 
+const UNSTORED_WRITE: CommandError = CommandError::other(
+    "UNKNOWN The append-only log has not confirmed this write; whether it survives is not known",
+);
+
 const UNCONFIRMED_READ: CommandError =
     CommandError::other("TRYAGAIN The replicas have not confirmed the data that this command has read");
+
+/// A run with more than one reply makes room for this many at once.
+const USUAL_PIPELINE: usize = 16;
 
 /// The payload of an entry of the gate.
 #[derive(Debug)]
@@ -69,7 +76,11 @@ impl Held {
 
 /// The error that replaces a reply which replicas have not confirmed.
 pub(super) fn unconfirmed(need: Need) -> CommandError {
-    if need == Need::Read { UNCONFIRMED_READ } else { UNCONFIRMED_WRITE }
+    match need {
+        Need::Read => UNCONFIRMED_READ,
+        Need::Stored => UNSTORED_WRITE,
+        Need::Write | Need::SyncWrite => UNCONFIRMED_WRITE,
+    }
 }
 
 /// The replies that a connection has got on the short path in one turn, from the first one that depends on an unreplicated
@@ -105,6 +116,9 @@ impl ReplyRun {
     #[inline]
     pub fn push(&mut self, out: &Reply, mark: Mark, position: WritePosition, need: Need) {
         let end = out.len_since(self.start);
+        if self.parts.len() == 1 {
+            self.parts.reserve(USUAL_PIPELINE - 1);
+        }
         self.parts.push(Part { range: end - out.len_since(mark)..end, position, need });
     }
 

@@ -192,7 +192,7 @@ impl Router {
             Timing::NotYet => return None,
             Timing::OnceReplicated => {
                 served.awaited.push(position);
-                served.awaits_sync = true;
+                served.awaits_sync = !ringfort_cluster::host::mistake("vote_before_sync");
                 served.awaits_write |= ends_reads && is_prepare;
                 if is_commit && served.written.len() == positions {
                     // The part was applied earlier, and WAIT needs a position that covers it.

@@ -46,7 +46,7 @@ pub(super) fn awaiting_consent(cluster: &Cluster) -> Option<Finding> {
             "{shards} of {} shards are not served, since none of their in-sync copies is left",
             cluster.status.shards
         ),
-        "In sync mode they wait, because any other data may lack acknowledged writes. A node that is only paused or cut off \
+        "They wait in sync mode or with a damaged append-only log, because any other data may lack acknowledged writes. A node that is only paused or cut off \
          brings its copies back",
         "ringfort cluster accept-loss # if the copies are gone: serves the shards from older data, or empty",
     )
