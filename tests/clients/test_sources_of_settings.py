@@ -99,7 +99,8 @@ def test_every_setting_is_a_flag_and_a_variable(start, tmp_path):
 
 
 def test_a_flag_that_cannot_be_followed_is_refused(tmp_path):
-    assert "--appendonly yes: there is no append-only file" in refusal(tmp_path, "--appendonly", "yes")
+    assert "--loadmodule a.so: " in refusal(tmp_path, "--loadmodule", "a.so")
+    assert "must be 'yes' or 'no'" in refusal(tmp_path, "--appendonly", "maybe")
     assert "--timeout soon: argument couldn't be parsed" in refusal(tmp_path, "--timeout", "soon")
     assert "--timeout" in refusal(tmp_path, "--timeout")
     assert "hunter2" not in refusal(tmp_path, "--tls-key-file-pass", "hunter2")
@@ -117,7 +118,8 @@ def test_config_set_takes_the_defaults_of_redis_and_valkey(start):
                     reply = here("CONFIG", "SET", name, value)
                     is_fixed = name.decode() in at_start or name.startswith(b"cluster-announce-")
                     assert reply == "OK" or (is_fixed and "immutable" in str(reply)), (server, name, value, reply)
-        for name, value in [("appendonly", "yes"), ("replica-priority", 0), ("shutdown-on-sigterm", "save")]:
+        assert here("CONFIG", "SET", "appendonly", "yes") == "OK"
+        for name, value in [("appendonly", "maybe"), ("replica-priority", 0), ("shutdown-on-sigterm", "save")]:
             assert isinstance(here("CONFIG", "SET", name, value), ErrorReply), name
 
 
@@ -160,7 +162,7 @@ def test_included_files_apply_in_place_and_a_rewrite_outlasts_them(start, tmp_pa
         ("include a.conf", "b.conf, line 2: include a.conf: a.conf includes itself"),
         ("include nothing.conf", "b.conf, line 2: include nothing.conf: there is no such file"),
         ("timeout x", "b.conf, line 2: timeout x: "),
-        ("appendonly yes", "b.conf, line 2: appendonly yes: "),
+        ("loadmodule a.so", "b.conf, line 2: loadmodule a.so: "),
         ("rename-command KEYS", "b.conf, line 2: rename-command: it takes the name of a command"),
         ("rename-command KEYS GET", "rename-command keys: the command get exists already"),
     ],
@@ -175,7 +177,7 @@ def test_the_files_of_a_helm_chart_for_redis_disable_and_rename_commands(start, 
     master = "".join(f"rename-command {rename}\n" for rename in renames)
     write(tmp_path, {"redis.conf": 'appendonly yes\nsave ""\n', "master.conf": master})
     includes = ["--include", tmp_path / "redis.conf", "--include", tmp_path / "master.conf"]
-    node = start(*includes, "--appendonly", "no", "--rename-command", "KEYS", "")
+    node = start(*includes, "--rename-command", "KEYS", "")
     with node.connect() as connection:
         assert connection.pipeline([("SET", "k", 1), ("PLUS", "k"), ("S3cret", "GET", "timeout")]) == [
             "OK",
