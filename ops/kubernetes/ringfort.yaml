@@ -110,6 +110,9 @@ spec:
               value: $(RINGFORT_REQUIREPASS)
             - name: RINGFORT_REPLICA_PORT
               value: "9379"
+            # A new cluster saves snapshots as Redis does. The setting `save` overrides this.
+            - name: RINGFORT_INITIAL_SAVE
+              value: 3600 1 300 100 60 10000
             # Of the container's limit below. The rest is for the buffers of clients, and for overhead.
             - name: RINGFORT_MAXMEMORY
               value: 75%

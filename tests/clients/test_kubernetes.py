@@ -228,6 +228,9 @@ def test_pods_found_a_cluster_together_and_keep_its_keys_when_their_addresses_ch
     with cluster.nodes[0].connect() as client:
         assert client("CONFIG", "GET", "maxmemory-policy")[1] == b"allkeys-lru"
         assert client("CONFIG", "GET", "maxmemory")[1] != b"0"
+    for pod in cluster.nodes:
+        with pod.connect() as client:
+            assert client("CONFIG", "GET", "save")[1] == b"3600 1 300 100 60 10000"
     write(cluster.nodes[0], "first")
     for pod in cluster.nodes:
         pod.terminate(cluster.executable)
@@ -305,6 +308,15 @@ def test_pods_of_the_chart_are_replaced_in_turn_without_volumes(network, tmp_pat
 
 def test_the_manifest_is_the_default_rendering_of_the_chart():
     assert render("ringfort") == parse(MANIFEST.read_text())
+
+
+def test_the_log_is_turned_on_without_a_change_to_the_immutable_volume_claim():
+    plain, logging = (
+        render("cache", values)["StatefulSet", "cache"]["spec"] for values in ({}, {"settings": {"appendonly": True}})
+    )
+    assert {"name": "RINGFORT_APPENDONLY", "value": "yes"} in logging["template"]["spec"]["containers"][0]["env"]
+    assert logging["volumeClaimTemplates"] == plain["volumeClaimTemplates"]
+    assert plain["volumeClaimTemplates"][0]["spec"]["resources"]["requests"] == {"storage": "4Gi"}
 
 
 def test_the_chart_has_the_version_of_the_program():

@@ -54,13 +54,14 @@ def test_a_package_serves_from_its_installation_to_its_removal(machine, package)
     machine.run("systemctl", "enable", "--now", "ringfort")
     assert client("ping") == "PONG"
     assert client("set", "key", "value") == "OK"
+    assert client("config", "get", "save") == "save\n3600 1 300 100 60 10000"
     assert shown("StatusText") == "the node serves 256 shards, and reaches the others"
     assert machine.run("ringfort", "cluster", "status").startswith("cluster ")
 
     assert client("config", "set", "maxmemory", "100mb") == "OK"
     assert client("config", "rewrite") == "OK"
     settings = "/etc/ringfort/ringfort.conf"
-    assert machine.run("tail", "--lines", "1", settings) == "maxmemory 104857600"
+    assert machine.run("grep", "^maxmemory ", settings) == "maxmemory 104857600"
     assert machine.run("stat", "--format", "%U %a", settings) == "ringfort 640"
 
     process = shown("MainPID")
@@ -70,11 +71,13 @@ def test_a_package_serves_from_its_installation_to_its_removal(machine, package)
     machine.run("kill", "-9", process)
     until("systemctl --quiet is-active ringfort && redis-cli ping")
     assert shown("NRestarts") == "1"
+    assert client("set", "key", "saved") == "OK"
     assert client("shutdown") == ""
     until("! systemctl --quiet is-active ringfort")
     assert shown("Result") == "success"
 
     machine.run("systemctl", "start", "ringfort")
+    assert client("get", "key") == "saved"
     machine.run("dpkg", "--no-triggers", "--remove", "ringfort")
     assert machine.ask("pidof", "ringfort") == ""
     machine.run("test", "-d", "/var/lib/ringfort")

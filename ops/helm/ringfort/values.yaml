@@ -18,6 +18,10 @@ settings:
   maxmemory: 75%
   # A cache. With noeviction, a full cluster keeps all keys and refuses writes.
   maxmemory-policy: allkeys-lru
+  # A new cluster saves snapshots as Redis does. The setting `save` overrides this.
+  initial-save: 3600 1 300 100 60 10000
+  # Turns the append-only log on. It needs a larger `volume.size`.
+  # appendonly: true
 
 auth:
   # With both of these, the chart creates the Secret. The first is for clients, and the second only for nodes.
@@ -45,7 +49,8 @@ tls:
 volume:
   # Without a volume, a replaced pod joins as a new node, and the loss of most pods at once needs `cluster recover`.
   enabled: true
-  # Room for two snapshots of a node's data.
+  # Twice `memory` has room for two snapshots. With `settings.appendonly`, use four times `memory`.
+  # Kubernetes refuses to change this in an existing StatefulSet: see docs/install.md.
   size: 4Gi
   # Empty: the default class.
   storageClass: ""
