@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures balance classes console screenshots peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures balance classes journal console screenshots peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # Builds target/debug/ringfort. Every test build selects the whole workspace, so that all have the same features.
@@ -119,6 +119,9 @@ balance: setup build ## Measures hot keys, balancing by load, idle nodes and man
 
 classes: setup build ## Measures key classes in a full cache (three minutes)
 	@exec .venv/bin/python benches/classes/run
+
+journal: setup build ## Measures the append-only log beside Valkey (five minutes)
+	@exec .venv/bin/python benches/journal/run
 
 console: setup build ## Measures the CPU time of an open console, and how soon it shows a failover and a join (seven minutes)
 	@exec .venv/bin/python benches/console/run
