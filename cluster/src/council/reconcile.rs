@@ -79,7 +79,9 @@ impl Council {
             .map(|(id, _)| id)
             .collect();
         if !forgotten.is_empty() && self.is_leader() {
-            // A node that is up should hear that it was removed.
+            // A node that is up should hear that it was removed. It may have that entry without knowing that it is committed,
+            // which the next entry tells it.
+            self.change_members(ChangeMembers::AddNodes(BTreeMap::new())).await?;
             self.let_catch_up(&Vec::from_iter(forgotten.iter().copied()), 0).await;
             self.change_members(ChangeMembers::RemoveNodes(forgotten)).await?;
         }
