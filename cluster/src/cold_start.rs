@@ -35,7 +35,7 @@ pub enum Origin {
 /// How much of an append-only log is known to have survived, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Tail {
-    /// Its last frames were corrupt, and may have been synced.
+    /// Its last frames are corrupt or missing, and may have been synced.
     Unknown,
     /// All that was synced.
     Synced,

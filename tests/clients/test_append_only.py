@@ -17,6 +17,7 @@ import threading
 import pytest
 
 from caches import MIB
+from caches import fill as fill_cache
 from foreign import assert_equal, contents, fill, newest, running
 from nodes import CLUSTER_DOOR, PATIENCE, Cluster, Connection, ErrorReply
 from test_snapshots import kill, persistence
@@ -302,6 +303,16 @@ def test_two_healthy_nodes_take_all_writes_while_the_disk_of_the_third_fails():
         assert read(failing) == {b"v"}
 
 
+def test_a_restart_of_a_full_cache_evicts_almost_nothing():
+    with started(3, *ON, "--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru") as cluster:
+        node = cluster.nodes[0]
+        assert fill_cache(node, "page:", 40_000, replicated=True) == []
+        before = call(node, "DBSIZE")
+        restart(cluster)
+        cluster.until_settled(3)
+        assert 0.95 * before < call(node, "DBSIZE") <= before < 40_000
+
+
 def test_the_files_shrink_after_flushall():
     with started(1, *ON, "--auto-aof-rewrite-min-size", "1mb") as cluster:
         (node,) = cluster.nodes
@@ -325,9 +336,7 @@ def replies(cluster, node):
             'WAITAOF 1 0 0, WAITAOF 0 0 0, CONFIG SET appendfsync often, CONFIG SET appendonly yes save ""',
             "CONFIG GET appendonly, CONFIG GET save, CONFIG GET appendfsync, CONFIG SET appendfsync always",
             "SET k v, WAITAOF 1 0 0, WAITAOF 1 1 10, WAITAOF 0 0 0, WAITAOF 2 0 0",
-            "MULTI, WAITAOF 1 1 0, EXEC",
             "BGREWRITEAOF now, BGREWRITEAOF",
-            "MULTI, BGREWRITEAOF, EXEC",
         ]:
             commands = [[word.strip('"') for word in command.split()] for command in batch.split(",")]
             found += zip(commands, map(repr, connection.pipeline(commands)), strict=True)
@@ -347,6 +356,13 @@ def test_replies_and_info_fields_match(name):
         ours, theirs = replies(cluster, node), replies(cluster, other)
         assert fields(node) == fields(other) | {"aof_fsyncs"}
         assert not [(one, other) for one, other in zip(ours, theirs, strict=True) if one != other]
+
+
+def test_in_a_transaction_waitaof_confirms_nothing_and_a_rewrite_starts():
+    """Redis counts the writes before MULTI, and replies that the rewrite is scheduled."""
+    with started(1, *ON) as cluster, cluster.nodes[0].connect(PATIENCE) as connection:
+        commands = [["MULTI"], ("WAITAOF", 1, 1, 0), ["BGREWRITEAOF"], ["EXEC"]]
+        assert connection.pipeline(commands)[-1] == [[0, 0], REWRITE_BEGINS]
 
 
 def test_waitaof_covers_forwarded_writes():

@@ -5,6 +5,7 @@
 //! | `LSN.log` | a *segment*: the frames from this LSN on |
 //! | `SHARD.base` | a frame with the shard's position and stamp, and then its keys |
 //! | `SHARD.new` | a base that is being written |
+//! | `synced` | an empty frame with a synced LSN, which reveals segments that were cut short |
 //! | `reserve` | allocated space, which compaction frees for its own use |
 
 use std::{
@@ -53,6 +54,10 @@ impl Directory {
         self.base(shard).with_extension("new")
     }
 
+    pub(crate) fn marker(&self) -> PathBuf {
+        self.path.join("synced")
+    }
+
     /// The seed for the frames of a file.
     pub(crate) fn seed(&self, file: &Path) -> u64 {
         xxh3_64_with_seed(file.file_stem().unwrap_or_default().as_encoded_bytes(), self.secret)
@@ -65,8 +70,12 @@ impl Directory {
     /// Creates an empty file that only its owner can read, and its directory if need be. Neither is durable yet.
     pub fn create(file: &Path) -> io::Result<File> {
         file.parent().map_or(Ok(()), fs::create_dir_all)?;
-        remove(file)?;
-        File::options().read(true).write(true).create_new(true).mode(0o600).open(file)
+        // An existing file is replaced in one step, and not truncated: it may have a link that was set aside.
+        let new = file.with_extension("new");
+        remove(&new)?;
+        let created = File::options().read(true).write(true).create_new(true).mode(0o600).open(&new)?;
+        fs::rename(new, file)?;
+        Ok(created)
     }
 
     /// Makes the names of all files durable, including that of the directory.
@@ -91,9 +100,9 @@ impl Directory {
         Ok(starts)
     }
 
-    /// Removes the segments that start before `lsn`. A crash leaves no gap between the others.
+    /// Removes all segments except the one that starts at `lsn`. A crash leaves no gap between the others.
     pub(crate) fn remove_segments(&self, lsn: Lsn) -> io::Result<()> {
-        for start in self.segments()?.into_iter().filter(|start| *start < lsn) {
+        for start in self.segments()?.into_iter().filter(|start| *start != lsn) {
             remove(&self.segment(start))?;
             self.sync()?;
         }

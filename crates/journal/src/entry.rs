@@ -3,11 +3,7 @@
 //! An entry has a kind (1 byte), a shard (2), an epoch (8), an offset (8), the length of its body (4), and the body. Numbers are
 //! little endian.
 
-use ringfort_cluster::{
-    Epoch, Offset, ShardId, codec,
-    cold_start::{Origin, Tail},
-    host::mistake,
-};
+use ringfort_cluster::{Epoch, Offset, ShardId, codec, cold_start::Origin};
 use serde::{Deserialize, Serialize};
 
 /// The bytes before the body of an entry.
@@ -40,18 +36,6 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The origin of the copy after a restart under this boot id. `is_torn` says that the tail has more damage than a killed
-    /// process can cause.
-    pub(crate) fn origin_at(self, boot: u64, is_torn: bool) -> Origin {
-        let Origin::Journal { settings, tail } = self.origin else { return self.origin };
-        let at_most = match self.boot {
-            Some(stamped) if stamped != boot && !mistake("trust_journal_after_reboot") => Tail::Synced,
-            Some(_) if is_torn => Tail::Unknown,
-            _ => Tail::Written,
-        };
-        Origin::Journal { settings, tail: tail.min(at_most) }
-    }
-
     /// The body of a [`Kind::Start`] or [`Kind::Empty`]: this stamp, and the records that rebuild the shard's state apart from its
     /// keys.
     pub fn body(self, prelude: &[u8]) -> Vec<u8> {

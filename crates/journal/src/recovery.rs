@@ -10,7 +10,7 @@ use std::{
 
 use ringfort_cluster::{
     ShardId,
-    cold_start::Origin,
+    cold_start::{Origin, Tail},
     host::{self, mistake},
 };
 
@@ -19,7 +19,7 @@ use crate::{
     catalog::{Base, Catalog},
     directory,
     entry::{Entry, Kind, Position, Stamp, entries},
-    frame::{Found, Reader},
+    frame::Found,
 };
 
 /// Follows the entries of one shard from a known position.
@@ -108,6 +108,8 @@ pub struct Recovery {
     synced: Lsn,
     /// The end of the last frame that was found.
     found_end: Lsn,
+    /// The LSN in the [marker](Directory::marker).
+    marked: Lsn,
 }
 
 impl Recovery {
@@ -118,8 +120,13 @@ impl Recovery {
         let synced = shards.iter().filter_map(|saved| Some(saved.base?.lsn)).max().unwrap_or(0);
         let starts = directory.segments()?;
         let first = starts.first().copied().unwrap_or(synced);
+        let marked = match directory.read(&directory.marker()).and_then(|mut reader| reader.read()) {
+            Ok(Found::Valid(frame)) => frame.synced,
+            _ => 0,
+        };
         let (directory, segments) = (directory.clone(), Vec::new());
-        let mut this = Self { directory, shards, segments, valid_end: first, synced, found_end: first };
+        let mut this =
+            Self { directory, shards, segments, valid_end: first, synced, found_end: first, marked };
         for saved in &mut this.shards {
             saved.is_damaged |= saved.base.is_some_and(|base| base.lsn < first);
         }
@@ -194,7 +201,7 @@ impl Recovery {
                 tracing::warn!(file = %path.display(), bytes, "cutting off the torn tail of the append-only log");
                 file.set_len(valid_len)?;
             }
-            if start < self.valid_end { host::sync_data(&file) } else { directory::remove(&path) }?;
+            if start <= self.valid_end { host::sync_data(&file) } else { directory::remove(&path) }?;
         }
         self.directory.sync()
     }
@@ -210,8 +217,29 @@ impl Recovery {
         match &saved.copy {
             _ if saved.is_damaged || self.has_hole() => Origin::Damaged,
             None => Origin::Memory,
+            Some(_) if self.segments.is_empty() => Origin::Damaged,
             Some(copy) if copy.chain.is_broken && copy.stamp.origin != Origin::Damaged => Origin::Outdated,
-            Some(copy) => copy.stamp.origin_at(boot, self.found_end > self.valid_end),
+            Some(SavedCopy {
+                stamp: Stamp { origin: Origin::Journal { settings, tail }, boot: stamped },
+                ..
+            }) => {
+                let has_rebooted =
+                    stamped.is_some_and(|stamped| stamped != boot) && !mistake("trust_journal_after_reboot");
+                Origin::Journal { settings: *settings, tail: self.tail(has_rebooted).min(*tail) }
+            }
+            Some(copy) => copy.stamp.origin,
+        }
+    }
+
+    /// How much of the journal has survived.
+    fn tail(&self, has_rebooted: bool) -> Tail {
+        // A killed process can leave an incomplete frame, but no corrupt one.
+        if self.marked > self.valid_end || !has_rebooted && self.found_end > self.valid_end {
+            Tail::Unknown
+        } else if has_rebooted {
+            Tail::Synced
+        } else {
+            Tail::Written
         }
     }
 
@@ -261,7 +289,7 @@ fn read_head(directory: &Directory, shard: ShardId) -> io::Result<Saved> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Saved::default()),
         metadata => metadata?.len(),
     };
-    let mut reader: Reader = directory.read(&path)?;
+    let mut reader = directory.read(&path)?;
     let copy = match reader.read()? {
         Found::Valid(frame) => {
             entries(reader.entries(), 0).next().and_then(|(_, entry)| SavedCopy::new(frame.lsn, &entry, true))

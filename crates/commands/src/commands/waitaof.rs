@@ -29,6 +29,8 @@ pub struct WaitAof {
     pub disks: u64,
     /// The timeout in milliseconds; 0 means none.
     pub timeout_ms: u64,
+    /// Whether the append-only log was on when the arguments were checked.
+    pub has_log: bool,
 }
 
 impl WaitAof {
@@ -41,11 +43,12 @@ impl WaitAof {
         let local = parse::within(args.at(1), 0..=1)?;
         let replicas = parse::positive(args.at(2))? as u64;
         let timeout_ms = parse::timeout_millis(args.at(3))?;
-        if local > 0 && node.topology.load().fsync().is_none() {
+        let has_log = node.topology.load().fsync().is_some();
+        if local > 0 && !has_log {
             let text = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
             return Err(CommandError::other(text));
         }
-        Ok(Self { disks: replicas + u64::from(local > 0 || replicas > 0), timeout_ms })
+        Ok(Self { disks: replicas + u64::from(local > 0 || replicas > 0), timeout_ms, has_log })
     }
 
     /// The reply if this many disks have the writes.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::cold_start::Origin;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -44,6 +45,9 @@ fn loss(node: &Node, mut snapshots: Vec<Kept>) -> Loss {
     snapshots.sort_unstable_by(|one, other| other.manifest.place().cmp(&one.manifest.place()));
     let mut loss = Loss { shards: topology.shards.len() as u64, ..Loss::default() };
     for (id, agreed) in topology.shards() {
+        let is_replayed = matches!(node.store.lock(id).core.origin(), Origin::Journal { .. });
+        let was_in_sync =
+            agreed.in_sync.iter().any(|member| *member == me || is_replayed && member.node == node.id);
         let in_memory = {
             let shard = node.store.lock(id);
             (shard.core.role != Role::Absent)
@@ -55,7 +59,7 @@ fn loss(node: &Node, mut snapshots: Vec<Kept>) -> Loss {
         };
         if let Some(keys) = in_memory {
             loss.keys_kept += keys;
-            *if agreed.is_in_sync(me) { &mut loss.in_sync } else { &mut loss.behind } += 1;
+            *if was_in_sync { &mut loss.in_sync } else { &mut loss.behind } += 1;
         } else if let Some((time, keys)) = snapshots.iter().find_map(saved) {
             loss.keys_kept = loss.keys_kept.saturating_add(keys);
             loss.in_snapshot += 1;

@@ -164,7 +164,19 @@ impl Conductor {
                 (_, damaged) => damaged.map(|node| Finding::Lossy(Cause::DamagedJournal(node))),
             };
             findings.extend(finding.map(|finding| (id, finding)));
+            let is_missing = |node: &NodeId| {
+                shard.is_held_by(node) && (!has_told(node) || origin(node) == Origin::Loading)
+            };
             let step = match best {
+                // Another journal may be longer: by unacknowledged writes, or because this one's disk has lied.
+                Some(best)
+                    if is_recovered(best)
+                        && sealed.is_empty()
+                        && waited < patience
+                        && shard.eligible.iter().any(is_missing) =>
+                {
+                    None
+                }
                 Some(_) if is_incomplete && waited < if lacks_in_sync { patience } else { REPORT_GRACE } => {
                     None
                 }

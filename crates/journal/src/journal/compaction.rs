@@ -10,7 +10,7 @@ use ringfort_runtime::runtime::lock::lock;
 
 use super::{Figures, Journal, Mode, State, Writer};
 use crate::{
-    BaseFile, Directory, Lsn,
+    BaseFile, Directory,
     catalog::{Base, Catalog},
     directory,
     entry::{Entry, Kind},
@@ -99,6 +99,15 @@ impl Journal {
         state.compaction.is_requested || threshold.percentage > 0 && obsolete > limit.max(1 << 10)
     }
 
+    /// About how much larger all bases would be after a compaction.
+    pub fn growth_of_bases(&self, memory: impl Fn(ShardId) -> u64) -> u64 {
+        let catalog = &self.state().catalog;
+        catalog
+            .shards()
+            .map(|shard| memory(shard).saturating_sub(catalog.base(shard).map_or(0, |base| base.memory)))
+            .sum()
+    }
+
     /// The shards of which the files hold any data.
     pub fn shards(&self) -> Vec<ShardId> {
         let catalog = &self.state().catalog;
@@ -173,8 +182,13 @@ impl Journal {
         self.flush();
         let result = self.directory().reserve(0).and_then(|()| rewrite(shards)).and_then(|()| {
             self.sync(generation)?;
+            if generation == 0 {
+                // Bases without any segment would mean that files are missing.
+                Directory::create(&self.directory().segment(lsn))?;
+            }
+            drop(self.wait_until(|state| state.mode != Mode::On || state.writer.has_segment_at(lsn)));
             self.directory().sync()?;
-            self.directory().remove_segments(if generation == 0 { Lsn::MAX } else { lsn })
+            self.directory().remove_segments(lsn)
         });
         let state = &mut *self.state();
         (state.compaction.allowance, state.figures.compacting_since) = (None, None);

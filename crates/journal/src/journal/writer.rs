@@ -51,6 +51,14 @@ impl Segment {
     }
 }
 
+/// Records outside the segments that they are synced up to `lsn`.
+fn write_marker(directory: &Directory, file: Option<File>, lsn: Lsn) -> io::Result<File> {
+    let path = directory.marker();
+    let file = file.map_or_else(|| Directory::create(&path), Ok)?;
+    host::write_at(&file, &Frame { lsn, synced: lsn }.head(directory.seed(&path), 0, std::iter::empty()), 0)?;
+    Ok(file)
+}
+
 /// The state of the segments. Times are by the boot clock.
 #[derive(Default)]
 pub(super) struct Writer {
@@ -64,6 +72,8 @@ pub(super) struct Writer {
     /// The files that the next sync covers.
     dirty: Vec<Arc<File>>,
     has_new_file: bool,
+    /// The [marker](Directory::marker), unless a thread syncs.
+    marker: Option<File>,
     is_sync_due: bool,
     has_sync_failed: bool,
     writing_since: Option<u64>,
@@ -99,6 +109,11 @@ impl Writer {
     /// Makes the next frame begin a new segment.
     pub(super) fn rotate(&mut self) {
         self.wants_rotation = true;
+    }
+
+    /// Whether the segment that a rotation at `lsn` begins has been created.
+    pub(super) fn has_segment_at(&self, lsn: Lsn) -> bool {
+        self.written > lsn || self.segment.as_ref().is_some_and(|segment| segment.start == lsn)
     }
 
     /// How long the disk has been behind this policy.
@@ -223,14 +238,17 @@ impl Journal {
         let (lsn, files, has_new_file) =
             (writer.written, mem::take(&mut writer.dirty), mem::take(&mut writer.has_new_file));
         (writer.syncing_since, writer.is_sync_due) = (writer.dirty_since.take(), false);
+        let marker = writer.marker.take();
         drop(state);
         self.flush();
         let mut result = files.into_iter().try_for_each(|file| host::sync_data(&file));
         if has_new_file {
             result = result.and_then(|()| self.directory().sync());
         }
+        // The marker is only a lower bound, so it needs no sync, and may fail.
+        let marker = result.as_ref().ok().and_then(|()| write_marker(self.directory(), marker, lsn).ok());
         state = self.state();
-        state.writer.syncing_since = None;
+        (state.writer.syncing_since, state.writer.marker) = (None, marker);
         if let Err(error) = result {
             // The kernel may have dropped the pages, and would report success next time.
             (state.writer.has_sync_failed, state.writer.dirty_since) = (true, None);

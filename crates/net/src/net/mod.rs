@@ -803,7 +803,8 @@ impl EventLoop {
             }
         }
         let serves = self.router.borrow_mut().end_turn();
-        if self.has_logged.get() {
+        let has_logged = self.has_logged.take();
+        if has_logged {
             // The journal writes while the replies of earlier turns are sent.
             self.node.store.journal.flush();
         }
@@ -840,7 +841,7 @@ impl EventLoop {
         for (link, peer) in self.links.borrow().iter().zip(0..) {
             link.flush(&mut router, peer);
         }
-        if self.has_logged.take() {
+        if has_logged {
             self.shipper.try_ship();
         }
         self.account_router(&router, spare.bytes());

@@ -850,7 +850,8 @@ mod tests {
         let most = i64::MAX.to_string();
         for directive in DIRECTIVES {
             let parse = |text| (directive.parse)(&mut Settings::default(), text);
-            let is_threshold = directive.name.ends_with("-than") || directive.name.ends_with("-threshold");
+            let is_threshold =
+                ["-than", "-threshold", "-min-size"].iter().any(|end| directive.name.ends_with(end));
             let is_text = parse("any text").is_ok();
             assert_eq!(parse(&most).is_ok(), is_threshold || is_text, "{}", directive.name);
         }

@@ -116,8 +116,12 @@ impl<'a> Compactor<'a> {
                 self.retry_at = now() + RETRY_PAUSE * 10;
             }
         }
-        if let Err(error) = self.reserve() {
-            tracing::debug!(%error, "the append-only log lacks its reserve");
+        if let Err(error) = self.reserve()
+            && percentage > 0
+        {
+            tracing::warn!(%error, "the disk is nearly full; the append-only log is compacted early");
+            self.retry_at = now() + RETRY_PAUSE * 10;
+            self.journal.request_compaction();
         }
         Ok(())
     }
@@ -131,12 +135,14 @@ impl<'a> Compactor<'a> {
         Ok(())
     }
 
-    /// Keeps space for one batch of bases, so that a full disk can still be compacted.
+    /// Keeps space for one batch of bases and for the data that no base has yet, so that a full disk can still be compacted.
     fn reserve(&mut self) -> io::Result<()> {
         let sizes = || self.shards().map(|id| self.node.store.used_by(id) as u64);
-        let batch = (sizes().max().unwrap_or(0) + BATCH_BYTES).min(sizes().sum());
+        let batch = sizes().max().unwrap_or(0) + BATCH_BYTES;
+        let growth = self.journal.growth_of_bases(|id| self.node.store.used_by(id) as u64);
+        let needed = (batch + growth).min(sizes().sum());
         // Each file takes at least a block.
-        let bytes = (batch + (u64::from(self.node.store.shards()) << 12)).next_multiple_of(RESERVE_STEP);
+        let bytes = (needed + (u64::from(self.node.store.shards()) << 12)).next_multiple_of(RESERVE_STEP);
         if bytes > self.reserved || bytes < self.reserved / 2 {
             self.reserved = bytes;
             self.journal.directory().reserve(bytes)?;

@@ -18,6 +18,9 @@ use crate::{
 /// The records that all shards together gather before they are applied. Many records of one shard share its cached memory.
 const PENDING_LIMIT: usize = 8 << 20;
 
+/// They take at most one part in this many of the memory limit.
+const PENDING_SHARE: usize = 64;
+
 /// How often, and in which steps, the replay waits for a current topology before it returns the shards.
 const ADMISSION_CHECKS: usize = 400;
 const ADMISSION_PAUSE: Duration = Duration::from_millis(5);
@@ -53,6 +56,7 @@ pub(super) fn run(node: &Node, lent: Vec<Shard>, boot: u64) -> io::Result<()> {
         }
         shards.iter_mut().for_each(|shard| keep_if_lost(node, shard));
         shards.into_iter().for_each(|shard| node.store.take_back(shard));
+        node.measure_memory();
         node.snapshots.loads.set_replaying(left);
     }
     tracing::info!(millis = (node.clock.boot() - began) / 1_000_000, "the append-only log is loaded");
@@ -60,12 +64,14 @@ pub(super) fn run(node: &Node, lent: Vec<Shard>, boot: u64) -> io::Result<()> {
 }
 
 fn rebuild(node: &Node, recovery: &Recovery, shards: Vec<Shard>, boot: u64) -> io::Result<Vec<Shard>> {
-    let batch = PENDING_LIMIT / shards.len();
+    let limit = node.memory.allowance().expected_limit(node.config.load().maxmemory);
+    let pending = if limit == 0 { PENDING_LIMIT } else { PENDING_LIMIT.min(limit as usize / PENDING_SHARE) };
+    let batch = pending / shards.len();
     let mut rebuilds: Vec<Option<Rebuild>> = (0..node.store.shards()).map(|_| None).collect();
     for mut shard in shards {
         let id = shard.core.id;
         let result = recovery.copy(id).map_or(Ok(()), |copy| load_base(node, recovery, &mut shard, copy));
-        rebuilds[usize::from(id.0)] = Some(Rebuild { shard, pending: Vec::new(), result });
+        rebuilds[usize::from(id.0)] = Some(Rebuild { shard, pending: Vec::with_capacity(batch), result });
     }
     recovery.replay(|entry| {
         let Some(rebuild) = &mut rebuilds[usize::from(entry.shard.0)] else { return };

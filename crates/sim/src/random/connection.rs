@@ -14,6 +14,7 @@ const REFUSALS: &[&str] = &[
     "CLUSTERDOWN",
     "TRYAGAIN",
     "NOREPLICAS",
+    "MISCONF",
     "OOM",
     "UNBLOCKED",
     "EXECABORT",

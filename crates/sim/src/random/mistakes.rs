@@ -28,7 +28,8 @@ fn assert_caught(mistake: &'static str, mode: Mode, workload: Workload, severity
         replicas: 1,
         backlog: "64mb",
         saves: false,
-        policy: faults.contains(&FillMemory).then_some("allkeys-lru"),
+        // LRU would seldom choose the busy keys of a workload.
+        policy: faults.contains(&FillMemory).then_some("allkeys-random"),
         delay: 4,
         think_time: 20,
         has_large_values: false,

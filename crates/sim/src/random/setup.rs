@@ -255,7 +255,7 @@ impl Setup {
         }
         let save = ["--save", "2 1"].into_iter().filter(|_| self.saves);
         let classes = match self.policy {
-            Some("allkeys-lru") => "cache prefix=filler:; default keep",
+            Some("allkeys-lru" | "allkeys-random") => "cache prefix=filler:; default keep",
             Some("allkeys-lfu") => "cache prefix=filler: max=50%; default keep",
             _ => "",
         };

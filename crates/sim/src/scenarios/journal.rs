@@ -449,3 +449,66 @@ fn the_log_is_turned_off_and_on_under_load() {
         assert_filled(&cluster, &mut client, "value").await;
     });
 }
+
+#[test]
+fn deleted_segments_are_noticed() {
+    sim::run(1, async || {
+        let cluster = start(1, "").await;
+        fill(&cluster, "old").await;
+        compact(&cluster).await;
+        fill(&cluster, "new").await;
+        cluster.kill(0);
+        segments(&cluster).for_each(|path| fs::remove_file(path).unwrap());
+        cluster.start(0);
+        sim::sleep(8_000).await;
+        assert_eq!(cluster.topology().awaiting_consent(), 16);
+    });
+}
+
+fn segments(cluster: &Cluster) -> impl Iterator<Item = PathBuf> {
+    files(cluster, 0, "journal").into_iter().filter(|path| path.extension().is_some_and(|end| end == "log"))
+}
+
+#[test]
+fn a_log_that_has_lost_synced_writes_does_not_erase_them_elsewhere() {
+    sim::run(2, async || {
+        let cluster = start(3, SYNC_ALWAYS).await;
+        fill(&cluster, "old").await;
+        let old: Vec<_> = segments(&cluster).map(|path| (fs::read(&path).unwrap(), path)).collect();
+        fill(&cluster, "new").await;
+        cluster.nodes().for_each(|node| cluster.kill(node));
+        old.into_iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+        for node in cluster.nodes() {
+            cluster.start(node);
+            sim::sleep(2_000).await;
+        }
+        cluster.settle().await;
+        assert_filled(&cluster, &mut cluster.connect(0).await, "new").await;
+    });
+}
+
+#[test]
+fn a_segment_that_was_cut_short_is_reported() {
+    sim::run(1, async || {
+        let cluster = start(1, SYNC_ALWAYS).await;
+        fill(&cluster, "old").await;
+        let old: Vec<_> = segments(&cluster).map(|path| (fs::read(&path).unwrap(), path)).collect();
+        fill(&cluster, "new").await;
+        cluster.kill(0);
+        old.into_iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+        assert_filled(&cluster, &mut start_all(&cluster).await, "old").await;
+        assert_eq!(losses(&cluster).len(), 1);
+    });
+}
+
+#[test]
+fn turning_the_log_off_ends_waitaof() {
+    sim::run(1, async || {
+        let cluster = start(3, "").await;
+        let mut client = fill(&cluster, "value").await;
+        client.send(&["WAITAOF", "1", "2", "0"]).await.unwrap();
+        sim::sleep(100).await;
+        assert_eq!(cluster.connect(1).await.call(&["CONFIG", "SET", "appendonly", "no"]).await, "OK");
+        assert_eq!(client.receive().await.unwrap(), Value::Array(vec![Value::Integer(0); 2]));
+    });
+}

@@ -211,7 +211,8 @@ impl Router {
             Until::InSync(_, need, _) => return self.check_in_sync(id, *need),
         };
         let count = count_copies(&self.node, self.routes.topology(), &goals.shards, copies);
-        if count.is_none_or(|count| count >= replicas) || self.node.lease.is_retired() {
+        let is_futile = copies == Copies::Disks && !self.node.store.journal.is_wanted();
+        if count.is_none_or(|count| count >= replicas) || is_futile || self.node.lease.is_retired() {
             self.finish(id, count_reply(count.unwrap_or(0)).into());
         }
     }

@@ -21,12 +21,12 @@ impl Router {
     pub fn wait_for_aof(&mut self, reply_to: ReplyTo, wait: WaitAof, written: Option<&[WritePosition]>) {
         let topology = self.topology();
         let positions: Option<LogPositions> = match written {
-            _ if topology.fsync().is_none() && wait.disks > 0 => None,
+            _ if !wait.has_log && wait.disks > 0 => None,
             // Without writes, it waits until every shard has a base.
-            Some([]) if topology.fsync().is_some() => {
+            Some([]) if wait.has_log => {
                 Some(topology.shards().map(|(id, shard)| (id, shard.epoch, shard.began_at())).collect())
             }
-            Some(written) if topology.fsync().is_some() => Some(written.into()),
+            Some(written) if wait.has_log => Some(written.into()),
             _ => return self.complete(reply_to, WaitAof::reply(0), LogPositions::new()),
         };
         self.spawn_for(reply_to, move |steps, request| async move {

@@ -133,7 +133,8 @@ impl Router {
     pub(in crate::router) fn evict_step(&mut self) -> bool {
         self.execution.evicting.over_limit = false;
         let node = self.node.clone();
-        if !node.lease.holds(self.now.boot) {
+        // A replay needs more memory than its result.
+        if !node.lease.holds(self.now.boot) || node.snapshots.loads.is_replaying() {
             return false;
         }
         self.evict_classes(Trigger::Background);
