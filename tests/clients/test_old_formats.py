@@ -45,6 +45,17 @@ def test_a_lone_node_opens_its_directory_and_serves(format_):
             node.kill()
 
 
+def test_an_append_only_log_of_format_10_opens():
+    with Cluster(0) as cluster:
+        install(node := cluster.new(), "format-10")
+        cluster.start(node)
+        cluster.until_settled(1)
+        with node.connect() as call:
+            assert call("LRANGE", "list", 0, -1) == [b"base", b"segment"]
+            assert (call("GET", "text"), call("EXPIRETIME", "text")) == (b"value", 9_000_000_000)
+        assert node.status()["losses"] == []
+
+
 def test_a_node_that_was_admitted_in_an_older_format_announces_its_replica_port():
     with Cluster(0) as cluster:
         node = cluster.new()

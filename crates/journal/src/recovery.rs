@@ -139,6 +139,8 @@ impl Recovery {
         loop {
             let (frame, is_valid) = match reader.read()? {
                 Found::Valid(frame) => (frame, true),
+                // The process was killed while it wrote into preallocated space.
+                Found::Corrupt(_) if reader.entries().last() == Some(&0) => continue,
                 Found::Corrupt(frame) => (frame, false),
                 Found::Garbage => continue,
                 Found::End => break,
@@ -198,7 +200,7 @@ impl Recovery {
             let file = File::options().write(true).open(&path)?;
             let bytes = file.metadata()?.len() - valid_len;
             if bytes > 0 {
-                tracing::warn!(file = %path.display(), bytes, "cutting off the torn tail of the append-only log");
+                tracing::info!(file = %path.display(), bytes, "cutting off the unused or torn tail of the append-only log");
                 file.set_len(valid_len)?;
             }
             if start <= self.valid_end { host::sync_data(&file) } else { directory::remove(&path) }?;

@@ -72,6 +72,7 @@ fn a_cut_or_zeroed_tail_leaves_whole_frames() {
     for len in segment(&frames()[..1], true).len()..=bytes.len() {
         assert_eq!(recover(&bytes[..len], BOOT), (records_within(len), origin(Tail::Written)));
         let zeroed = [&bytes[..len], &[0; 500]].concat();
+        assert_eq!(recover(&zeroed, BOOT), (records_within(len), origin(Tail::Written)));
         assert_eq!(recover(&zeroed, BOOT + 1), (records_within(len), origin(Tail::Synced)));
     }
 }

@@ -23,6 +23,12 @@ use crate::{
     queue::Queue,
 };
 
+/// Under `always`, a segment is extended by this many zeros at a time. A sync that changes no metadata takes half as long.
+const PREALLOCATION: usize = 256 << 10;
+
+/// For larger frames, writing each byte twice costs more than that saves.
+const SMALL_FRAME: u64 = 16 << 10;
+
 /// How long entries stay unsynced if nothing waits for them.
 fn interval(fsync: Fsync) -> Duration {
     Duration::from_secs(if fsync == Fsync::No { 30 } else { 1 })
@@ -33,19 +39,35 @@ struct Segment {
     file: Arc<File>,
     seed: u64,
     start: Lsn,
+    /// The bytes of its frames.
     len: u64,
+    /// The offset up to which zeros were written.
+    allocated: u64,
 }
 
 impl Segment {
     fn create(directory: &Directory, start: Lsn) -> io::Result<Self> {
         let path = directory.segment(start);
-        Ok(Self { file: Directory::create(&path)?.into(), seed: directory.seed(&path), start, len: 0 })
+        Ok(Self {
+            file: Directory::create(&path)?.into(),
+            seed: directory.seed(&path),
+            start,
+            len: 0,
+            allocated: 0,
+        })
     }
 
-    fn append(mut self, frame: Frame, batch: &mut Queue) -> io::Result<Self> {
+    fn append(mut self, frame: Frame, batch: &mut Queue, preallocates: bool) -> io::Result<Self> {
         for piece in batch.framed(frame.head(self.seed, self.len, batch.pieces())) {
             host::write_at(&self.file, piece, self.len)?;
             self.len += piece.len() as u64;
+        }
+        // The next frames also work without the zeros, so a full disk is no error yet.
+        if preallocates
+            && self.allocated < self.len
+            && host::write_at(&self.file, &vec![0; PREALLOCATION], self.len).is_ok()
+        {
+            self.allocated = self.len + PREALLOCATION as u64;
         }
         Ok(self)
     }
@@ -179,10 +201,12 @@ impl Journal {
         if batch.bytes() > 0 || rotates || writer.recorded < writer.synced {
             let segment = writer.segment.take().filter(|segment| !rotates || segment.start == frame.lsn);
             (writer.writing_since, writer.recorded) = (Some(now), frame.synced);
+            let preallocates =
+                state.wanted == Some(Fsync::Always) && (1..SMALL_FRAME).contains(&batch.bytes());
             drop(state);
             let is_new = segment.is_none();
             let segment = segment.map_or_else(|| Segment::create(self.directory(), frame.lsn), Ok);
-            let result = segment.and_then(|segment| segment.append(frame, batch));
+            let result = segment.and_then(|segment| segment.append(frame, batch, preallocates));
             state = self.state();
             state.writer.writing_since = None;
             state.writer.has_new_file |= is_new;

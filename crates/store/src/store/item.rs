@@ -84,7 +84,7 @@ pub(super) struct Item<'s> {
 
 impl<'s> Item<'s> {
     /// The item that `bytes` begins with.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(bytes: &'s [u8]) -> Self {
         let Head { flags, deadline_at, key, end } = Head::read(bytes);
         let deadline = (flags & DEADLINE != 0).then(|| {
