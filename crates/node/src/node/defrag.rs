@@ -13,11 +13,17 @@ use crate::{env::blocking, runtime::rest::rest_if_due, store::relocate::Cursor};
 /// How often fragmentation is checked.
 const CHECK: Duration = Duration::from_millis(100);
 
+/// This many checks after a pass follow each other quickly. Evictions fragment the dense pages that it leaves within milliseconds.
+const QUICK_CHECKS: u32 = 100;
+
 /// How long a step holds the lock of a shard.
 const STEP: Duration = Duration::from_micros(200);
 
 /// A shard that is busy this many times in a row is left to the next pass.
 const LOCK_ATTEMPTS: usize = 100;
+
+/// Emptied pages are returned after this many bytes of shards, so that a pass does not raise the resident memory.
+const TRIM_STEP: usize = 2 << 20;
 
 /// A pass starts when fragmentation has grown by one part in this many of the memory limit.
 const GROWTH_SHARE: u64 = 32;
@@ -84,12 +90,20 @@ pub fn run(node: &Node) {
     }
     let (mut trigger, stats) = (Trigger::default(), &node.memory.defrag);
     loop {
-        blocking::sleep(CHECK);
+        blocking::sleep(if trigger.checks < QUICK_CHECKS { CHECK / 20 } else { CHECK });
         let before = allocator::fragmented();
         if trigger.is_due(before, node.memory.allowance().expected_limit(node.config.load().maxmemory)) {
             let began = node.clock.boot();
             stats.is_running.store(true, Relaxed);
-            (0..node.store.shards()).for_each(|id| relocate(node, ShardId(id)));
+            let mut moved = 0;
+            for id in (0..node.store.shards()).map(ShardId) {
+                relocate(node, id);
+                moved += node.store.used_by(id);
+                if moved >= TRIM_STEP {
+                    moved = 0;
+                    allocator::trim();
+                }
+            }
             allocator::trim();
             trigger.passed(before, allocator::fragmented());
             stats.total_ns.fetch_add(node.clock.boot() - began, Relaxed);
