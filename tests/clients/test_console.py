@@ -366,7 +366,7 @@ def test_a_setting_is_changed_and_a_snapshot_is_saved(page, shared, node, client
     page.goto(url(node, "actions"))
     dialog = page.get_by_role("dialog")
     expect(page.get_by_role("row").filter(has_text="repl-backlog-size")).to_contain_text("64 MB")
-    expect(page.get_by_role("row").filter(has_text="appendfsync")).to_contain_text("no effect")
+    expect(page.get_by_role("row").filter(has_text="list-compress-depth")).to_contain_text("no effect")
     for value, outcome in (("many", "ERR CONFIG SET failed"), ("7", "The setting is changed.")):
         press(page, "Change maxmemory-samples")
         page.get_by_label("New value").fill(value)
