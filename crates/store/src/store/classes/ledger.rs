@@ -2,7 +2,8 @@
 //!
 //! A share covers primaries and replicas, but a node can shrink only its primaries. So it acts when the class is above its
 //! share on the node *and* its primaries hold more than their part of that share. The primaries of its replicas do the same.
-//! Keys are not spread evenly, so the replicas can still exceed their part. The primaries then give up to half of theirs.
+//! Keys are not spread evenly, so the replicas can still exceed their part. The primaries then give up to half of theirs,
+//! slowly, because the other nodes may still be evicting.
 
 use std::{
     iter, ops,
@@ -23,6 +24,9 @@ use crate::{
 
 /// While its keys are evicted, a class may exceed its share by one part in this many.
 const SLACK_SHARE: u64 = 64;
+
+/// With each review, the primaries give up or regain one in this many of the bytes of their part.
+const YIELD_STEPS: i64 = 128;
 
 /// The size of some keys of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,6 +121,8 @@ struct Share {
     max: AtomicI64,
     /// The part of `max` that belongs to the primaries.
     max_in_primaries: AtomicI64,
+    /// How much of that part they may give up for the replicas, in [`YIELD_STEPS`].
+    yielded: AtomicI64,
     /// The excess above which no write runs. It follows a large excess down, so that writes continue meanwhile.
     ceiling: AtomicU64,
 }
@@ -129,6 +135,7 @@ impl Share {
             in_replicas: ByteSum::default(),
             max: i64::MAX.into(),
             max_in_primaries: i64::MAX.into(),
+            yielded: 0.into(),
             ceiling: u64::MAX.into(),
         }
     }
@@ -136,6 +143,15 @@ impl Share {
     #[inline]
     fn sum(&self, role: Role) -> &ByteSum {
         if role == Role::Primary { &self.in_primaries } else { &self.in_replicas }
+    }
+
+    /// Yields a step if the class stays above its share although the primaries have shrunk as far as they must.
+    fn review_yield(&self) {
+        let max = self.max.load(Relaxed);
+        let slack = max.unsigned_abs() / SLACK_SHARE;
+        let of_node = (self.in_primaries.estimate() + self.in_replicas.estimate()).saturating_sub(max);
+        let step = if of_node > slack.cast_signed() && self.excess() <= slack { 1 } else { -1 };
+        self.yielded.store((self.yielded.load(Relaxed) + step).clamp(0, YIELD_STEPS / 2), Relaxed);
     }
 
     #[inline]
@@ -147,7 +163,8 @@ impl Share {
         }
         // Without the slack, two nodes that replicate each other would both evict for the same write.
         let (part, slack) = (self.max_in_primaries.load(Relaxed), max / SLACK_SHARE.cast_signed());
-        let for_replicas = (of_node - slack).min(own - part / 2);
+        let for_replicas =
+            (of_node - slack).min(own - part + part / YIELD_STEPS * self.yielded.load(Relaxed));
         of_node.min(own.saturating_sub(part)).max(for_replicas).max(0).unsigned_abs()
     }
 }
@@ -288,6 +305,7 @@ impl Ledger {
             share.max_in_primaries.store(part, Relaxed);
             let lowered_by = (share.max.swap(max, Relaxed) - max).max(0).unsigned_abs();
             share.ceiling.store(share.ceiling.load(Relaxed).saturating_add(lowered_by), Relaxed);
+            share.review_yield();
         }
     }
 
@@ -354,25 +372,36 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    /// The excess of a class with a share of 6,400 bytes, on a node with one primary and one replica.
-    fn excess(in_primary: u64, in_replica: u64) -> u64 {
+    /// What a primary keeps after some reviews, beside one replica and with a share of 6,400 bytes.
+    fn kept(mut in_primary: u64, in_replica: u64, reviews: usize) -> u64 {
         let ledger = Ledger::new(Arc::new(KeyClasses::parse("shop prefix=shop: max=10%").unwrap()), 2);
-        for (shard, role, bytes) in [(0, Role::Primary, in_primary), (1, Role::Replica, in_replica)] {
+        let publish = |shard, role, bytes| {
+            ledger.publish(ShardId(shard), role, ClassId(0), Tally { keys: 1, dated: 0, bytes })
+        };
+        for (shard, role) in [(0, Role::Primary), (1, Role::Replica)] {
             ledger.change_role(ShardId(shard), Role::Absent, role);
-            ledger.publish(ShardId(shard), role, ClassId(0), Tally { keys: 1, dated: 0, bytes });
             ledger.set_counted(ShardId(shard), true);
         }
-        ledger.set_limit(64_000);
-        ledger.excess(ClassId(0))
+        publish(1, Role::Replica, in_replica);
+        for _ in 0..reviews {
+            publish(0, Role::Primary, in_primary);
+            ledger.set_limit(64_000);
+            in_primary -= ledger.excess(ClassId(0));
+        }
+        in_primary
     }
 
     #[test]
     fn primaries_use_what_replicas_leave() {
-        assert_eq!([excess(6_000, 400), excess(6_000, 450)], [0, 50]);
+        assert_eq!([kept(6_000, 400, 100), kept(6_000, 450, 100)], [6_000, 5_950]);
     }
 
     #[test]
-    fn primaries_give_up_to_half_of_their_part_to_larger_replicas() {
-        assert_eq!([excess(3_200, 3_300), excess(3_200, 4_000), excess(3_200, 6_400)], [0, 700, 1_600]);
+    fn primaries_slowly_give_up_to_half_of_their_part_to_larger_replicas() {
+        assert_eq!(
+            [3_300, 4_000, 6_400].map(|in_replica| kept(3_200, in_replica, 100)),
+            [3_200, 2_500, 1_600]
+        );
+        assert_eq!(kept(9_000, 9_000, 3), 3_150);
     }
 }
