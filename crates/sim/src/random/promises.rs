@@ -182,6 +182,17 @@ impl Promises {
         first.map_or(Duration::MAX, |first| first.began)
     }
 
+    /// Until when every acknowledged transaction must also survive. Without replicas, one that runs on a single node has no
+    /// votes, so a cold start may lose it as a whole.
+    pub(super) fn committed_until(&self) -> Duration {
+        let episode_at = |at: Duration| self.episodes.iter().rfind(|episode| episode.began <= at);
+        let mut lossy = self.cold_starts.iter().filter_map(|(_, at)| episode_at(*at));
+        lossy
+            .find(|episode| episode.replicas == 0)
+            .map_or(Duration::MAX, |episode| episode.began)
+            .min(self.atomic_until())
+    }
+
     /// The failovers of a shard, for the report of a failure.
     pub(super) fn describe(&self, shard: ShardId) -> String {
         let describe = |window: &Window| {

@@ -383,6 +383,9 @@ fn a_node_with_a_full_disk_hands_its_shards_over() {
             let serves =
                 || cluster.key_of_each_shard("key").iter().any(|key| cluster.primary_of(key) == Some(2));
             set_full(2, true);
+            // This uses up the preallocated space.
+            let key = cluster.find_key("large", |key| cluster.primary_of(key) == Some(2));
+            assert_eq!(cluster.connect(0).await.call(&["SET", &key, &".".repeat(300_000)]).await, "OK");
             fill(&cluster, "value").await;
             assert!(!serves());
             set_full(2, false);

@@ -92,7 +92,7 @@ impl Ledger {
         if !self.audit(&mut connection).await {
             fail("service after healing", format_args!("{:?} cannot be read", self.keys));
         }
-        let until = run.promises.borrow().atomic_until();
+        let until = run.promises.borrow().committed_until();
         for audit in self.audits.iter().filter(|audit| audit.answered < until) {
             for (number, entry) in self.entries[..audit.entries].iter().enumerate() {
                 let marks = std::array::from_fn(|page| audit.pages[page].get(number).copied().unwrap_or(0));

@@ -64,7 +64,9 @@ pub(super) async fn run(run: &Run) {
             fail("one order", format_args!("the lists differ: {audit}"));
         }
     }
-    if let (Value::Array(elements), true) = (&contents[0], last.answered < until) {
+    if let (Value::Array(elements), true) =
+        (&contents[0], last.answered < run.promises.borrow().committed_until())
+    {
         check_replies(elements, visits.into_inner());
     }
 }
