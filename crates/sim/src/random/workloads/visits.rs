@@ -58,9 +58,11 @@ pub(super) async fn run(run: &Run) {
     let Some(Value::Array(contents)) = &last.reply else { fail("service after healing", last) };
     let until = run.promises.borrow().atomic_until();
     for audit in audits.borrow().iter().chain([&last]).filter(|audit| audit.answered < until) {
-        if let Some(Value::Array(lists)) = &audit.reply
-            && lists.iter().any(|list| *list != lists[0])
-        {
+        let Some(Value::Array(replies)) = &audit.reply else { continue };
+        // The reply of one command may be lost with its node.
+        let is_lost = |reply: &Value| matches!(reply, Value::Error(error) if error.starts_with("UNKNOWN"));
+        let lists: Vec<&Value> = replies.iter().filter(|reply| !is_lost(reply)).collect();
+        if lists.iter().any(|list| *list != lists[0]) {
             fail("one order", format_args!("the lists differ: {audit}"));
         }
     }
