@@ -19,8 +19,9 @@ pub struct Span {
 }
 
 impl Span {
+    /// The argument in its buffer.
     #[inline]
-    fn of(self, buf: &[u8]) -> &[u8] {
+    pub fn of(self, buf: &[u8]) -> &[u8] {
         &buf[self.start as usize..self.end as usize]
     }
 }

@@ -158,10 +158,14 @@ pub(crate) fn head(out: &mut Vec<u8>, kind: u8, len: usize) {
     } else if len < 100 {
         out.extend_from_slice(&[kind, b'0' + len as u8 / 10, b'0' + len as u8 % 10, b'\r', b'\n']);
     } else {
-        out.push(kind);
-        out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
-        out.extend_from_slice(b"\r\n");
+        long_head(out, kind, len);
     }
+}
+
+fn long_head(out: &mut Vec<u8>, kind: u8, len: usize) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 /// A type's byte and a text that is kept on one line.

@@ -319,7 +319,7 @@ impl Parser {
 /// Parses the command that `input` begins with if it has come whole and nothing about it is odd: appends its spans and
 /// returns how many bytes it takes. All else is left to a [`Parser`]: it knows how to go on with a part of a command,
 /// and why a command is refused. The bytes that this function accepts are those that [`encode_command`] writes.
-#[inline]
+#[inline(always)]
 pub fn whole_command(input: &[u8], spans: &mut Vec<Span>, limits: &Limits) -> Option<usize> {
     let known = spans.len();
     let len = append_whole(input, spans, limits);
@@ -329,36 +329,49 @@ pub fn whole_command(input: &[u8], spans: &mut Vec<Span>, limits: &Limits) -> Op
     len
 }
 
-#[inline]
+#[inline(always)]
 fn append_whole(input: &[u8], spans: &mut Vec<Span>, limits: &Limits) -> Option<usize> {
     let input = &input[..input.len().min(limits.frame).min(u32::MAX as usize)];
-    let (count, mut rest) = exact_head(input, b'*')?;
-    limits.check_args(count).ok().filter(|count| *count > 0)?;
+    // `end` is the position of the CR LF that ends the previous line.
+    let (count, mut end) = match *input {
+        [b'*', count @ b'1'..=b'9', b'\r', ..] => (usize::from(count - b'0'), 2),
+        _ => exact_head(input, 0, b"*")
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, next)| (count, next - 2))?,
+    };
+    limits.check_args(count).ok()?;
     let bulk_limit = limits.bulk_now();
     for _ in 0..count {
-        let (len, body) = exact_head(rest, b'$').filter(|(len, _)| *len <= bulk_limit)?;
-        rest = body.get(len..)?.strip_prefix(b"\r\n")?;
-        let start = input.len() - body.len();
-        spans.push(Span { start: start as u32, end: (start + len) as u32 });
+        let (len, start) = bulk_head(input, end).filter(|(len, _)| *len <= bulk_limit)?;
+        end = start + len;
+        spans.push(Span { start: start as u32, end: end as u32 });
     }
-    Some(input.len() - rest.len())
+    (input.get(end..end + 2)? == b"\r\n").then_some(end + 2)
 }
 
-/// Reads a head of this kind as [`head`] writes it: its length, and the input that follows.
+/// Reads a line end at `at` and the head of an argument. Returns the length and the position of the argument. Lengths of one
+/// or two digits take one load.
 #[inline(always)]
-fn exact_head(input: &[u8], kind: u8) -> Option<(usize, &[u8])> {
-    let digit = |byte: &u8| usize::from(byte - b'0');
-    match input {
-        [first, ..] if *first != kind => None,
-        [_, ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => Some((digit(ones), rest)),
-        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
-            Some((digit(tens) * 10 + digit(ones), rest))
-        }
-        _ => {
-            let (len, next) = short_length(input, 1)?;
-            (input[next - 1] == b'\n').then(|| (len, &input[next..]))
-        }
+fn bulk_head(input: &[u8], at: usize) -> Option<(usize, usize)> {
+    let word = u64::from_le_bytes(*input.get(at..at + 8)?.first_chunk()?);
+    // After the rotation, the digits are the lowest bytes, and any byte that differs from the pattern makes the number large.
+    let ones = ((word ^ u64::from_le_bytes(*b"\r\n$0\r\n\0\0")) << 16).rotate_right(40);
+    if ones < 10 {
+        return Some((ones as usize, at + 6));
     }
+    let digits = ((word ^ u64::from_le_bytes(*b"\r\n$00\r\n\0")) << 8).rotate_right(32);
+    let (tens, ones) = (digits & 0xff, digits >> 8);
+    if (1..10).contains(&tens) && ones < 10 {
+        return Some(((tens * 10 + ones) as usize, at + 7));
+    }
+    exact_head(input, at, b"\r\n$")
+}
+
+/// Reads `prefix` at `at` and a length as [`head`] writes it. Returns the length, and the position of the next line.
+#[inline]
+fn exact_head<const N: usize>(input: &[u8], at: usize, prefix: &[u8; N]) -> Option<(usize, usize)> {
+    input.get(at..)?.first_chunk().filter(|first| *first == prefix)?;
+    short_length(input, at + N).filter(|(_, next)| input[next - 1] == b'\n')
 }
 
 /// A line without an end within [`Limits::inline`].

@@ -7,23 +7,21 @@
 pub const SLOTS: u16 = 16384;
 
 /// The slot of `key`, below [`SLOTS`].
-#[inline]
+#[inline(always)]
 pub fn slot(key: &[u8]) -> u16 {
-    slot_of_part(hash_tag(key))
+    match crc16_unless(key, has_brace, |byte| byte == b'{') {
+        Some(crc) => crc % SLOTS,
+        None => slot_of_part(hash_tag(key)),
+    }
 }
 
 /// The slot of all keys of which this part is hashed.
-#[inline]
 pub(crate) fn slot_of_part(part: &[u8]) -> u16 {
     crc16(part) % SLOTS
 }
 
 /// The part of `key` that decides on its slot: its hash tag, or all of it.
-#[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    if !may_have_brace(key) {
-        return key;
-    }
     let Some(open) = memchr::memchr(b'{', key) else {
         return key;
     };
@@ -34,23 +32,12 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// False if `key` is short and has no `{`, which is so for most keys. This check is inlined and looks at eight bytes at
-/// a time, so it takes a fraction of the time of a call of `memchr`.
-#[inline]
-fn may_have_brace(key: &[u8]) -> bool {
-    const LOW: u64 = u64::from_ne_bytes([0x01; 8]);
-    const HIGH: u64 = u64::from_ne_bytes([0x80; 8]);
-    const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
-    let (eights, rest) = key.as_chunks::<8>();
-    if eights.len() > 4 {
-        return true;
-    }
-    // A byte of `zeros` is 0 where the key has a brace; the lowest such byte always borrows into its high bit.
-    let found = eights.iter().fold(0, |found, &eight| {
-        let zeros = u64::from_ne_bytes(eight) ^ BRACES;
-        found | (zeros.wrapping_sub(LOW) & !zeros & HIGH)
-    });
-    found != 0 || rest.contains(&b'{')
+/// Whether one of eight bytes is `{`.
+#[inline(always)]
+fn has_brace(eight: u64) -> bool {
+    // A byte of `zeros` is 0 where there is a brace; the lowest such byte always borrows into its high bit.
+    let zeros = eight ^ u64::from_ne_bytes([b'{'; 8]);
+    zeros.wrapping_sub(u64::from_ne_bytes([0x01; 8])) & !zeros & u64::from_ne_bytes([0x80; 8]) != 0
 }
 
 /// `TABLES[n][b]`: the effect of byte `b` on the sum after `n` more bytes.
@@ -85,23 +72,33 @@ const fn tables() -> [[u16; 256]; 8] {
 /// CRC-16/XMODEM: polynomial 0x1021, initial value 0, no reflection.
 #[inline]
 fn crc16(bytes: &[u8]) -> u16 {
+    crc16_unless(bytes, |_| false, |_| false).expect("no byte stops it")
+}
+
+/// [`crc16`], or `None` as soon as a group of eight bytes, or one of the remaining bytes, meets its condition.
+#[inline(always)]
+fn crc16_unless(
+    bytes: &[u8],
+    group_stops: impl Fn(u64) -> bool,
+    byte_stops: impl Fn(u8) -> bool,
+) -> Option<u16> {
     let mut crc = 0u16;
     let (eights, rest) = bytes.as_chunks::<8>();
-    for &[a, b, c, d, e, f, g, h] in eights {
-        let [high, low] = crc.to_be_bytes();
-        crc = TABLES[7][usize::from(a ^ high)]
-            ^ TABLES[6][usize::from(b ^ low)]
-            ^ TABLES[5][usize::from(c)]
-            ^ TABLES[4][usize::from(d)]
-            ^ TABLES[3][usize::from(e)]
-            ^ TABLES[2][usize::from(f)]
-            ^ TABLES[1][usize::from(g)]
-            ^ TABLES[0][usize::from(h)];
+    for eight in eights {
+        let eight = u64::from_le_bytes(*eight);
+        if group_stops(eight) {
+            return None;
+        }
+        let word = eight ^ u64::from(crc.swap_bytes());
+        crc = (0..8).fold(0, |crc, at| crc ^ TABLES[7 - at][usize::from((word >> (8 * at)) as u8)]);
     }
     for &byte in rest {
+        if byte_stops(byte) {
+            return None;
+        }
         crc = (crc << 8) ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)];
     }
-    crc
+    Some(crc)
 }
 
 #[cfg(test)]

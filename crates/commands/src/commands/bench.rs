@@ -75,8 +75,7 @@ impl Bench {
     }
 
     fn execute(&mut self, args: Args<'_>, db: u8, now: u64) -> Vec<u8> {
-        let mut command =
-            find(args.at(0)).or_else(|| resolve_effect(args, None).ok()).expect("a known command");
+        let mut command = find(args.at(0)).or_else(|| resolve_effect(args).ok()).expect("a known command");
         if !command.subcommands.is_empty() {
             let name = args.at(1).to_ascii_lowercase();
             command = command.subcommands.iter().find(|sub| sub.name.as_bytes() == name).expect("known");

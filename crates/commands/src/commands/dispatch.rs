@@ -2,17 +2,13 @@
 
 use ringfort_protocol::Args;
 
-use super::{CommandError, Cx, Done, Handler};
+use super::{CommandError, Cx, Done, Handler, Reply, reply::Mark};
 
 /// Runs the handler. Puts its reply, or its error, into `cx.out`, and its changes into the log.
-#[inline]
+#[inline(always)]
 pub fn run(handler: Handler, cx: &mut Cx<'_>, args: Args<'_>) -> Done {
     let mark = cx.out.mark();
-    let done = attempt(handler, cx, args).unwrap_or_else(|error| {
-        cx.out.rewind(mark);
-        cx.out.error(&error);
-        Done::Unchanged
-    });
+    let done = attempt(handler, cx, args).unwrap_or_else(|error| fail(cx.out, mark, error));
     if !matches!(done, Done::Changed | Done::Logged) {
         cx.db.untouch();
     }
@@ -20,11 +16,18 @@ pub fn run(handler: Handler, cx: &mut Cx<'_>, args: Args<'_>) -> Done {
 }
 
 /// Like [`run`], for callers that handle errors themselves: returns the error and does not put it into `cx.out`.
-#[inline]
+#[inline(always)]
 pub fn attempt(handler: Handler, cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let done = handler(cx, args)?;
     if done == Done::Changed {
         cx.db.log_args(cx.key(0), args);
     }
     Ok(done)
+}
+
+#[cold]
+fn fail(out: &mut Reply, mark: Mark, error: CommandError) -> Done {
+    out.rewind(mark);
+    out.error(&error);
+    Done::Unchanged
 }

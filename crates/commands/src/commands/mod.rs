@@ -15,6 +15,7 @@ mod acl;
 #[allow(clippy::unwrap_used, reason = "made for tests")]
 pub mod bench;
 mod bitmaps;
+mod by_name;
 pub mod client;
 mod cluster;
 mod command;
@@ -75,11 +76,12 @@ pub mod wait;
 pub mod waitaof;
 mod zsets;
 
-use std::{collections::HashMap, sync::OnceLock};
+use std::sync::OnceLock;
 
 use ringfort_protocol::{Args, OwnedArgs};
 
 pub use self::{
+    by_name::find,
     error::CommandError,
     keys::{Begin, Find, KeyFlags, KeySpec},
     reply::Reply,
@@ -564,15 +566,6 @@ pub enum Done {
     Waits,
 }
 
-/// Commands by name.
-pub type Table = HashMap<&'static str, &'static Command, rustc_hash::FxBuildHasher>;
-
-/// Every command that this server knows, by lower-case name.
-pub fn table() -> &'static Table {
-    static TABLE: OnceLock<Table> = OnceLock::new();
-    TABLE.get_or_init(|| families().flatten().map(|command| (command.name, command)).collect())
-}
-
 /// The families, in the order of the docs.
 pub fn families() -> impl Iterator<Item = &'static [Command]> {
     static NUMBERED: OnceLock<Vec<Vec<Command>>> = OnceLock::new();
@@ -659,30 +652,8 @@ pub fn full_name(command: &'static Command) -> &'static str {
     }
 }
 
-/// Longest name of a command, in bytes.
-const LONGEST_NAME: usize = 32;
-
 /// Errors repeat at most this many bytes of an unknown name.
 const QUOTED: usize = 128;
-
-/// Finds a command by its name, in any case of letters.
-pub fn find(name: &[u8]) -> Option<&'static Command> {
-    let mut lower = [0; LONGEST_NAME];
-    let lower = lower.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    table().get(std::str::from_utf8(lower).ok()?).copied()
-}
-
-/// Finds a command by its name, like [`find`]. Faster if it is `recent`, the command that was found last.
-#[inline]
-pub fn find_again(name: &[u8], recent: Option<&'static Command>) -> Option<&'static Command> {
-    // The names of commands are in lower case.
-    let is_named = |known: &[u8]| {
-        known.len() == name.len() && known.iter().zip(name).all(|(a, b)| *a == b.to_ascii_lowercase())
-    };
-    recent.filter(|recent| is_named(recent.name.as_bytes())).or_else(|| find(name))
-}
 
 /// Finds the command or subcommand that these arguments name, and checks their number.
 pub fn resolve(args: Args<'_>) -> Result<&'static Command, CommandError> {
@@ -728,13 +699,9 @@ pub fn resolve_for_peer(args: Args<'_>) -> Result<&'static Command, CommandError
     generic::INTERNAL.iter().find(is_named).copied().map_or_else(|| resolve(args), Ok)
 }
 
-/// Like [`resolve`], for an effect in the log: it may also name commands that clients cannot call. `recent` is the
-/// command of the effect before it.
-pub fn resolve_effect(
-    args: Args<'_>,
-    recent: Option<&'static Command>,
-) -> Result<&'static Command, CommandError> {
-    let named = find_again(args.at(0), recent);
+/// Like [`resolve`], for an effect in the log: it may also name commands that clients cannot call.
+pub fn resolve_effect(args: Args<'_>) -> Result<&'static Command, CommandError> {
+    let named = find(args.at(0));
     let is_named = |command: &&&Command| command.name.as_bytes() == args.at(0) && command.takes(args.len());
     match named {
         None => {

@@ -137,8 +137,12 @@ impl Reply {
         if reply.len() < SHARE_FROM {
             return self.bytes.extend_from_slice(&reply);
         }
+        self.extend_shared(reply.into());
+    }
+
+    /// Appends a whole reply without copying it.
+    pub fn extend_shared(&mut self, mut reply: Bytes) {
         // Its first byte says what it is.
-        let mut reply = Bytes::from(reply);
         self.bytes.extend_from_slice(&reply.split_to(1));
         self.shared.push((self.bytes.len(), reply));
     }

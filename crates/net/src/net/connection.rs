@@ -74,6 +74,8 @@ pub(super) struct Connection {
     holds_commands: Cell<bool>,
     /// Its latest input waits in the loop's [intake](super::intake).
     is_queued: Cell<bool>,
+    /// Its latest input ended in a command that is longer than the loop's buffer. The next command probably is, too.
+    was_long: Cell<bool>,
 }
 
 // With the two counters of its `Rc`, it fits into a size class of the allocator; the next one has 896 bytes.
@@ -123,6 +125,7 @@ impl Connection {
             ended: Cell::new(false),
             holds_commands: Cell::new(false),
             is_queued: Cell::new(false),
+            was_long: Cell::new(false),
         };
         Ok((Rc::new(this), reads))
     }
@@ -308,7 +311,7 @@ impl Connection {
     fn read_on(self: &Rc<Self>, of: &Rc<EventLoop>, reads: &Reads) {
         let missing = self.session.borrow().wanted();
         let wanted = missing.min(READ_ON_LIMIT);
-        if wanted < READ_BUFFER || self.is_gone.get() {
+        if wanted < if self.was_long.get() { HEAD_READ } else { READ_BUFFER } || self.is_gone.get() {
             return;
         }
         let (mut input, mut read) = (self.input.borrow_mut(), 0);
@@ -366,15 +369,22 @@ impl Connection {
             self.shared.active.store(now, Ordering::Relaxed);
             self.shared.activity.count_received(came as u64);
             if input.is_empty() {
-                if let Some(batch) = parsed {
-                    router.preload_batch(batch);
-                }
-                let used = session.receive(fresh, router);
-                if fresh.len() == READ_BUFFER && session.wanted() >= READ_BUFFER {
+                let used = match parsed {
+                    Some(batch) => session.receive_parsed(fresh, batch, router),
+                    None => session.receive(fresh, router),
+                };
+                self.was_long.set(
+                    fresh.len() >= HEAD_READ
+                        && session.wanted() >= HEAD_READ
+                        && fresh.len() - used + session.wanted() > READ_BUFFER,
+                );
+                if self.was_long.get() {
                     // The rest is read next.
                     input.reserve_exact(fresh.len() - used + room_for(session.wanted(), 0));
                 }
-                input.extend_from_slice(&fresh[used..]);
+                if used < fresh.len() {
+                    input.extend_from_slice(&fresh[used..]);
+                }
             } else if input.len() > READ_BUFFER && came > 0 && came == session.wanted() {
                 // This is one long command, whose value may keep the memory.
                 input.extend_from_slice(fresh);
@@ -449,7 +459,14 @@ impl Connection {
     }
 
     /// Waits for the next event. Signals and unsent output come before new input.
-    fn poll_event(&self, cx: &mut Context<'_>, reads: &mut Reads, of: &EventLoop) -> Poll<Event> {
+    ///
+    /// A short input is no event: it goes straight to the loop's [intake](super::intake).
+    fn poll_event(
+        self: &Rc<Self>,
+        cx: &mut Context<'_>,
+        reads: &mut Reads,
+        of: &Rc<EventLoop>,
+    ) -> Poll<Event> {
         if self.shared.signal.take() {
             return Poll::Ready(Event::Signal);
         }
@@ -458,13 +475,27 @@ impl Connection {
         {
             return Poll::Ready(Event::Writable(ready));
         }
-        if self.wants_input()
-            && let most = self.read_at_once(reads)
-            && let Poll::Ready(read) = poll_read(cx, reads, of, most)
-        {
-            return Poll::Ready(Event::Read(read, most));
+        if self.wants_input() {
+            let most = self.read_at_once(reads);
+            while let Poll::Ready(read) = poll_read(cx, reads, of, most) {
+                let len = match read {
+                    Ok(len @ 1..=INPUT_LIMIT) if self.may_queue() && !reads.may_have_more(len, most) => len,
+                    _ => return Poll::Ready(Event::Read(read, most)),
+                };
+                self.is_queued.set(true);
+                of.queue_input(self, &of.buffer.borrow()[..len]);
+                if !self.is_queued() {
+                    // The intake was full, and has run.
+                    return Poll::Ready(Event::Signal);
+                }
+            }
         }
         self.shared.signal.poll(cx).map(|()| Event::Signal)
+    }
+
+    /// Whether the next input may go to the loop's intake.
+    fn may_queue(&self) -> bool {
+        !self.is_queued() && self.input.borrow().is_empty() && !self.session.borrow().client.closing
     }
 
     /// Whether it has a mailbox: then there may be more to send than was owed so far.
@@ -486,8 +517,9 @@ impl Connection {
 
     /// How much is read at once into the loop's buffer.
     fn read_at_once(&self, reads: &Reads) -> usize {
-        let reads_on = !reads.is_tls() && self.session.borrow().wanted() >= READ_BUFFER + HEAD_READ;
-        if reads_on { HEAD_READ } else { READ_BUFFER }
+        let is_long = self.session.borrow().wanted() >= READ_BUFFER + HEAD_READ
+            || self.was_long.get() && self.input.borrow().is_empty();
+        if is_long && !reads.is_tls() { HEAD_READ } else { READ_BUFFER }
     }
 
     /// Whether commands that were kept can run now.
@@ -539,12 +571,6 @@ pub(super) fn serve(
                 Event::Read(Ok(1..), _) if this.session.borrow().client.closing => {
                     tokio::task::yield_now().await
                 }
-                Event::Read(Ok(len @ 1..=INPUT_LIMIT), most)
-                    if this.input.borrow().is_empty() && !reads.may_have_more(len, most) =>
-                {
-                    this.is_queued.set(true);
-                    of.queue_input(this, &of.buffer.borrow()[..len]);
-                }
                 Event::Read(Ok(len @ 1..), most) => {
                     // The buffer is the loop's: no other task runs between the read and this.
                     let rests = this.run(&of, 0, &of.buffer.borrow()[..len], None);
@@ -579,8 +605,7 @@ pub(super) fn serve(
                 Event::Read(Ok(_), _) => this.ended.set(true),
                 Event::Read(Err(_), _) | Event::Writable(Err(_)) => break,
             }
-            // If the connection ends while its input is queued, the signal wakes this task.
-            if !this.is_queued() && this.is_over() {
+            if this.is_over() {
                 break;
             }
         }

@@ -53,7 +53,7 @@ impl EventLoop {
                 commands += batches[count].remaining();
                 count += 1;
             }
-            router.prefetch(&batches[..count]);
+            router.prefetch(&mut batches[..count]);
             drop(router);
             for ((connection, range), batch) in rest[..count].iter().zip(&mut *batches) {
                 connection.run_queued(self, &bytes[range.clone()], batch);

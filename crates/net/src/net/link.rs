@@ -9,11 +9,12 @@ use std::{
 
 use tokio::{sync::Notify, time::Instant};
 
-use super::{EventLoop, link_watch};
+use super::{EventLoop, link_input::LinkInput, link_watch};
 use crate::{
     bus::{Purpose, Stream},
-    router::{ConnKey, PeerIndex, Router, frame},
-    runtime::outgoing::Outgoing,
+    router::{ConnKey, ForwardedReply, FrameQueue, PeerIndex, Router, frame},
+    runtime::outgoing,
+    session::MEASURED_FROM,
     tls::{Connection, Detached},
 };
 
@@ -25,10 +26,6 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
 /// A link that keeps failing is logged this often.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
-
-/// Bytes of large frames that a link reads before other tasks have their turn. A link carries the requests of many clients,
-/// so it gets the share of several.
-const TURN_BYTES: usize = 4 << 20;
 
 /// This loop's link to one peer.
 #[derive(Default)]
@@ -81,7 +78,7 @@ impl Link {
             // What was not sent waits for the next owner; nobody would answer it here.
             return self.task.wake.notify_one();
         }
-        self.send_error.set(router.send_on_link(peer, |bytes| stream.try_write(bytes)));
+        self.send_error.set(router.send_on_link(peer, |pieces| stream.try_write_vectored(pieces)));
         let queue = &router.links()[peer];
         if queue.must_close() {
             self.task.wake.notify_one();
@@ -155,7 +152,7 @@ pub(super) async fn use_stream(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex,
 
 /// Takes replies from a peer until the link is to be closed, or breaks with an error.
 async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stream) -> io::Result<()> {
-    let mut input = Vec::new();
+    let mut input = LinkInput::default();
     loop {
         let (closes, owes) = {
             let router = of.router.borrow();
@@ -168,18 +165,20 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
         link.task.awaits_room.set(owes);
         let mut more = false;
         tokio::select! {
-            ready = stream.readable() => more = ready.and_then(|()| read(stream, of, &mut input))?,
+            ready = stream.readable() => more = ready.and_then(|()| input.read(stream, &mut of.buffer.borrow_mut()))?,
             ready = stream.writable(), if owes => {
                 ready?;
                 link.flush(&mut of.router.borrow_mut(), peer);
             }
             () = link.task.wake.notified() => {}
         }
+        let mut grown = Vec::new();
         let sound = of.with_router(|router| {
             router.begin_turn();
-            take_replies(of, peer, &mut input, router)
+            take_replies(of, peer, input.frames(), &mut grown, router)
         });
-        of.account_common(&link.charged, input.capacity());
+        grown.iter().for_each(|client| of.account(client));
+        of.account_common(&link.charged, input.frames().capacity());
         if !sound {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the node sent a malformed reply"));
         }
@@ -189,66 +188,45 @@ async fn receive(of: &Rc<EventLoop>, link: &Link, peer: PeerIndex, stream: &Stre
     }
 }
 
-/// Handles the complete frames in `input`, and removes them. Returns `false` at a frame that is no reply.
-fn take_replies(of: &EventLoop, peer: PeerIndex, input: &mut Vec<u8>, router: &mut Router) -> bool {
-    let (clients, mut spare) = (of.clients.borrow(), of.spare.borrow_mut());
+/// Handles the complete frames in `input`, and removes them. Adds the clients that get large replies to `grown`. Returns `false`
+/// at a frame that is no reply.
+fn take_replies(
+    of: &EventLoop,
+    peer: PeerIndex,
+    input: &mut Vec<u8>,
+    grown: &mut Vec<Rc<super::Connection>>,
+    router: &mut Router,
+) -> bool {
+    let (clients, mut spare, memory) = (of.clients.borrow(), of.spare.borrow_mut(), frame::take_long(input));
+    let mut rest = memory.as_deref().unwrap_or(input);
     // The replies for one pipeline follow each other.
     let mut last = (0, None);
-    frame::take_all(input, |body| {
-        let Some(reply) = router.handle_peer_reply(peer, frame::reply(body)?) else { return Some(()) };
-        if last.0 != reply.conn {
-            last = (reply.conn, clients.get(&reply.conn));
-        }
-        if let Some(client) = last.1 {
-            client.complete(false, &mut spare, |session| session.splice(reply, router));
-            of.owe_client(client);
-        }
-        Some(())
-    })
-}
-
-/// Reads one buffer, and further ones up to [`TURN_BYTES`] while the input ends within a large frame. Returns whether more
-/// may be there: then the caller must let other tasks run first, or a peer that never pauses would keep everything else on
-/// this loop waiting. The end of the stream is an error.
-fn read(stream: &Stream, of: &Rc<EventLoop>, input: &mut Vec<u8>) -> io::Result<bool> {
-    read_with(|buffer| stream.try_read(buffer), &mut of.buffer.borrow_mut(), input)
-}
-
-fn read_with(
-    mut try_read: impl FnMut(&mut [u8]) -> io::Result<usize>,
-    buffer: &mut [u8],
-    input: &mut Vec<u8>,
-) -> io::Result<bool> {
-    let (start, mut complete) = (input.len(), 0);
     loop {
-        let len = match try_read(buffer) {
-            Ok(len @ 1..) => len,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            // The frames that were read come first. The next read finds the end of the stream.
-            _ if input.len() > start => return Ok(true),
-            Ok(0) => {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection"));
-            }
-            Err(error) => return Err(error),
-        };
-        input.extend_from_slice(&buffer[..len]);
-        if len < buffer.len() {
-            return Ok(false);
+        let Ok(next) = frame::split(rest) else { return false };
+        let Some((body, len)) = next else { break };
+        let Some(reply) = frame::reply(body) else { return false };
+        rest = &rest[len..];
+        let Some(reply) = router.handle_peer_reply(peer, reply) else { continue };
+        if last.0 != reply.conn {
+            last = (reply.conn, clients.get(&reply.conn).inspect(|client| of.owe_client(client)));
         }
-        while let Ok(Some((_, len))) = frame::split(&input[complete..]) {
-            complete += len;
-        }
-        if input.len() - start >= TURN_BYTES || !frame::is_large(&input[complete..]) {
-            return Ok(true);
+        let Some(client) = last.1 else { continue };
+        let reply = ForwardedReply { memory: memory.as_ref(), ..reply };
+        client.complete(false, &mut spare, |session| session.splice(reply, router));
+        if len >= MEASURED_FROM {
+            grown.push(Rc::clone(client));
         }
     }
+    let used = input.len() - rest.len();
+    outgoing::take_off(input, used);
+    true
 }
 
 /// A connection by which a peer sends requests.
 pub(super) struct PeerConnection {
     pub(super) dirty: Cell<bool>,
     /// What is to be sent.
-    pub(super) out: RefCell<Outgoing>,
+    pub(super) out: RefCell<FrameQueue>,
     /// The bytes to be sent include replies that rest on the lease.
     pub(super) ran_here: Cell<bool>,
     /// The bytes in `out` up to the end of the last part of a long reply.
@@ -311,7 +289,7 @@ impl PeerConnection {
         }
         let mut out = self.out.borrow_mut();
         let was_full = out.len() >= OWED_LIMIT;
-        let sent = (!self.lost.get()).then(|| out.send(|bytes| self.stream.try_write(bytes)));
+        let sent = (!self.lost.get()).then(|| out.send(|pieces| self.stream.try_write_vectored(pieces)));
         let Some(Ok(sent)) = sent else { return self.close() };
         self.part_end.set(self.part_end.get().saturating_sub(sent));
         // The next turn sends this part, so other work runs between two parts.
@@ -346,7 +324,7 @@ pub(super) async fn serve(of: Rc<EventLoop>, connection: Rc<PeerConnection>) {
 
 async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
     let this = &**connection;
-    let mut input = Vec::new();
+    let mut input = LinkInput::default();
     loop {
         if this.lost.get() {
             return;
@@ -354,11 +332,11 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
         let owed = this.out.borrow().len();
         this.task.awaits_room.set(owed > 0);
         let mut more = false;
-        let has_request = !matches!(frame::split(&input), Ok(None));
+        let has_request = !matches!(frame::split(input.frames()), Ok(None));
         tokio::select! {
             () = std::future::ready(()), if has_request && owed < OWED_LIMIT => more = true,
             ready = this.stream.readable(), if !has_request && owed < OWED_LIMIT => {
-                match ready.and_then(|()| read(&this.stream, of, &mut input)) {
+                match ready.and_then(|()| input.read(&this.stream, &mut of.buffer.borrow_mut())) {
                     Ok(filled) => more = filled,
                     Err(_) => return,
                 }
@@ -381,11 +359,11 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
                 router.begin_turn();
                 // Replies of requests that complete meanwhile are added later, behind these.
                 let is_sound =
-                    router.handle_peer_requests(this.key, &mut input, this.out.borrow_mut().tail());
+                    router.handle_peer_requests(this.key, input.frames(), &mut this.out.borrow_mut());
                 this.ran_here.set(this.ran_here.get() | router.has_run());
                 is_sound
             });
-        of.account_common(&this.charged_input, input.capacity());
+        of.account_common(&this.charged_input, input.frames().capacity());
         if !sound {
             tracing::error!("a peer sent a malformed request; closing its connection");
             return;
@@ -397,27 +375,5 @@ async fn run(of: &Rc<EventLoop>, connection: &Rc<PeerConnection>) {
         if more {
             tokio::task::yield_now().await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Read;
-
-    use super::{super::READ_BUFFER, *};
-
-    /// The bytes that one turn reads of `count` frames of `len` bytes, after which the stream ends.
-    fn read_in_a_turn(count: usize, len: usize) -> usize {
-        let frames = [&(len as u32 - 4).to_le_bytes()[..], &vec![0; len - 4]].concat().repeat(count);
-        let (mut rest, mut input) = (&frames[..], Vec::new());
-        read_with(|buffer| rest.read(buffer), &mut vec![0; READ_BUFFER], &mut input).unwrap();
-        input.len()
-    }
-
-    #[test]
-    fn a_turn_reads_many_buffers_only_of_large_frames() {
-        assert_eq!(read_in_a_turn(10_000, 100), READ_BUFFER);
-        assert_eq!(read_in_a_turn(100, 100_000), TURN_BYTES);
-        assert_eq!(read_in_a_turn(4, 100_000), 400_000);
     }
 }

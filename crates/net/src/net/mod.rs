@@ -15,6 +15,7 @@ mod idle;
 mod intake;
 pub mod internal;
 mod link;
+mod link_input;
 mod link_watch;
 pub mod listen;
 pub mod loading;

@@ -250,7 +250,7 @@ impl Writes {
     /// Sends as much as the socket takes at once.
     pub(super) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Tcp(writes) => writes.try_write(bytes),
+            Self::Tcp(writes) => net::send(writes.as_ref(), bytes),
             Self::Unix(writes) => writes.try_write(bytes),
             Self::Tls(_) => self.try_write_vectored(&[IoSlice::new(bytes)]),
         }

@@ -444,7 +444,7 @@ fn a_peer_that_reads_late_is_owed_few_replies_and_gets_all() {
         until(|| this.node.stats.served_for_peers.get() > 1).await;
         let_all_run(1_000).await;
         assert!((1..3 << 20).contains(&owed()), "{} bytes are owed", owed());
-        assert!(this.node.clients.buffered() >= owed() as u64);
+        assert!(connection.out.borrow().capacity() < owed() / 100, "the replies share the stored value");
         let (mut got, mut ids) = (Vec::new(), Vec::new());
         while ids.len() <= 500 {
             there.read_buf(&mut got).await.unwrap();

@@ -106,21 +106,45 @@ impl Stream {
     pub fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = match &self.channel {
             None => net::receive(&self.socket, buffer)?,
-            Some(channel) => self.read_channel(&mut lock(channel), buffer)?,
+            Some(channel) => self.read_channel(&mut lock(channel), buffer.len(), |at, plain| {
+                buffer[at..at + plain.len()].copy_from_slice(plain)
+            })?,
         };
+        Ok(self.count_received(len))
+    }
+
+    /// Appends what is there, as far as `buffer` has spare capacity, which it must have.
+    pub fn try_read_buf(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        let room = buffer.capacity() - buffer.len();
+        let len = match &self.channel {
+            None => self.socket.try_read_buf(buffer)?,
+            Some(channel) => {
+                self.read_channel(&mut lock(channel), room, |_, plain| buffer.extend_from_slice(plain))?
+            }
+        };
+        Ok(self.count_received(len))
+    }
+
+    fn count_received(&self, len: usize) -> usize {
         if let Some(traffic) = &self.traffic {
             traffic.received.add(len as u64);
         }
         self.heard.fetch_add(1, Relaxed);
         self.is_open.store(false, SeqCst);
-        Ok(len)
+        len
     }
 
-    fn read_channel(&self, channel: &mut Channel, buffer: &mut [u8]) -> io::Result<usize> {
+    /// Decrypts up to `room` bytes, and passes each piece to `put` with its offset.
+    fn read_channel(
+        &self,
+        channel: &mut Channel,
+        room: usize,
+        mut put: impl FnMut(usize, &[u8]),
+    ) -> io::Result<usize> {
         let mut read = 0;
         let mut take = |plain: &[u8]| {
-            let len = plain.len().min(buffer.len() - read);
-            buffer[read..read + len].copy_from_slice(&plain[..len]);
+            let len = plain.len().min(room - read);
+            put(read, &plain[..len]);
             read += len;
             len
         };
@@ -131,9 +155,15 @@ impl Stream {
 
     /// Sends as much as the socket takes. After `WouldBlock`, the next call must begin with the same bytes.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = match &self.channel {
-            None => self.socket.try_write(bytes),
-            Some(channel) => lock(channel).send(&[IoSlice::new(bytes)], |tls| self.socket.try_write(tls)),
+        self.try_write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    /// Like [`Stream::try_write`], for several pieces.
+    pub fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        let sent = match (&self.channel, pieces) {
+            (None, [bytes]) => self.socket.try_write(bytes),
+            (None, _) => self.socket.try_write_vectored(pieces),
+            (Some(channel), _) => lock(channel).send(pieces, |tls| self.socket.try_write(tls)),
         };
         let len = sent?;
         if let Some(traffic) = &self.traffic {

@@ -171,7 +171,7 @@ impl HotCopies {
         &self,
         db: u8,
         key: Key<'_>,
-        budget: usize,
+        budget: impl FnOnce() -> usize,
         now: BootTime,
         read: impl FnOnce(&mut Shard, Key<'_>, u64) -> Option<R>,
     ) -> (Option<R>, Option<Wanted>) {
@@ -179,7 +179,7 @@ impl HotCopies {
         let Stripe { entries, values, last_request } = &mut *stripe;
         let entry = match entries.get_mut(&(key.hash, db)) {
             Some(entry) if *entry.name == *key.bytes => entry,
-            None if key.bytes.len() <= NAME_LIMIT && self.bytes() < budget => {
+            None if key.bytes.len() <= NAME_LIMIT && self.bytes() < budget() => {
                 let entry = Entry { name: key.bytes.into(), ..Entry::default() };
                 self.bytes.fetch_add(entry.bytes(), Relaxed);
                 entries.entry((key.hash, db)).or_insert(entry)
@@ -190,7 +190,7 @@ impl HotCopies {
         let valid = entry.lease.filter(|lease| now < lease.until);
         let result = valid.zip(values.as_deref_mut()).and_then(|(lease, values)| {
             // The primary's clock decides what TTL replies, and that no deadline passes during the lease.
-            let wall = lease.wall.1 + now.since(lease.wall.0).as_millis() as u64;
+            let wall = lease.wall.1 + now.0.saturating_sub(lease.wall.0.0) / 1_000_000;
             read(values, Key { slot: 0, ..key }, wall)
         });
         entry.reads = entry.reads.saturating_add(result.is_some().into());
@@ -248,7 +248,7 @@ impl HotCopies {
             shard.core.role = Role::Replica;
             Box::new(shard)
         });
-        let key = Key { bytes: &wanted.name, hash: wanted.hash, slot: 0 };
+        let key = Key::hashed(&wanted.name, wanted.hash, 0);
         let is_built = build(shard, key);
         entry.value_bytes = shard.bytes_of(wanted.db, key);
         let before = self.bytes.fetch_add(entry.value_bytes, Relaxed);
@@ -310,7 +310,7 @@ impl HotCopies {
 
     fn drop_value(&self, values: &mut Option<Box<Shard>>, (hash, db): (u32, u8), entry: &mut Entry) {
         if let Some((_, values)) = entry.lease.take().zip(values.as_deref_mut()) {
-            let key = Key { bytes: &entry.name, hash, slot: 0 };
+            let key = Key::hashed(&entry.name, hash, 0);
             Db::new(Locked::new(&mut [values], 1), db, 0, Access::default()).edit(key).remove();
             values.core.drop_now();
         }
@@ -334,14 +334,20 @@ mod tests {
     }
 
     fn read(copies: &HotCopies, millis: u64) -> (Option<usize>, Option<Wanted>) {
-        copies.read(0, key(), BUDGET, at(millis), |shard, key, wall| {
-            Some(
-                Db::new(Locked::new(&mut [shard], 1), 0, wall, Access::default())
-                    .read(key)?
-                    .as_string()?
-                    .len(),
-            )
-        })
+        copies.read(
+            0,
+            key(),
+            || BUDGET,
+            at(millis),
+            |shard, key, wall| {
+                Some(
+                    Db::new(Locked::new(&mut [shard], 1), 0, wall, Access::default())
+                        .read(key)?
+                        .as_string()?
+                        .len(),
+                )
+            },
+        )
     }
 
     /// Answers a request with a value of `len` bytes and a lease of 100 ms.

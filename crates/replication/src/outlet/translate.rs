@@ -246,7 +246,7 @@ impl Translator {
             let mut spans = Vec::new();
             parse(record, &mut spans).ok_or(Why::Nonsense)?;
             let args = Args::new(record, &spans);
-            if resolve_effect(args, None).is_ok_and(|command| command.names(args).next() == Some(key)) {
+            if resolve_effect(args).is_ok_and(|command| command.names(args).next() == Some(key)) {
                 self.command(db, record, args)?;
             }
         }

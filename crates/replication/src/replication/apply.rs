@@ -28,8 +28,6 @@ pub struct Applier {
     access: Access,
     /// Decides whether an LFU counter rises.
     rng: Dice,
-    /// The command of the last record: the next record often has the same one.
-    recent: Option<&'static Command>,
     spans: Vec<Span>,
     out: Reply,
 }
@@ -52,7 +50,7 @@ impl Applier {
         let (access, rng) = (node.access(), Dice::new(node.clock.boot()));
         // The primary has held the client to its limits. A replica applies whatever its primary has applied.
         let limits = commands::Limits { proto_max_bulk_len: u32::MAX as usize, ..(*settings.limits).clone() };
-        Self { limits, access, rng, recent: None, spans: Vec::new(), out: Reply::default() }
+        Self { limits, access, rng, spans: Vec::new(), out: Reply::default() }
     }
 
     /// Applies records in the form in which a log holds them. The caller appends them to the copy's own log. Returns
@@ -132,8 +130,7 @@ impl Applier {
         }
         parse(bytes, &mut self.spans)?;
         let args = Args::new(bytes, &self.spans[from..]);
-        let command = commands::resolve_effect(args, self.recent).ok()?;
-        self.recent = Some(command);
+        let command = commands::resolve_effect(args).ok()?;
         let key = command.only_key().map(|index| {
             let key = shard.key(args.at(index));
             (index, key.hash, key.slot)
@@ -149,7 +146,7 @@ impl Applier {
         let (Run::Data(handler) | Run::EachShard(handler)) = command.run else { return true };
         let args = Args::new(bytes, &self.spans[spans.0..spans.1]);
         let keys: SmallVec<[Key<'_>; 2]> = match key {
-            Some((index, hash, slot)) => smallvec![Key { bytes: args.at(index), hash, slot }],
+            Some((index, hash, slot)) => smallvec![Key::hashed(args.at(index), hash, slot)],
             None => command.names(args).map(|name| shard.key(name)).collect(),
         };
         let Self { limits, access, rng, out, .. } = self;
@@ -192,7 +189,6 @@ pub fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Option<()> {
 /// Finds the keys of records before their shards are locked.
 #[derive(Debug, Default)]
 pub struct KeyFinder {
-    recent: Option<&'static Command>,
     spans: Vec<Span>,
 }
 
@@ -207,8 +203,7 @@ impl KeyFinder {
         self.spans.shrink_to(SPANS_KEPT);
         whole_command(record, &mut self.spans, &Limits::BETWEEN_NODES).filter(|_| db < DATABASES)?;
         let args = Args::new(record, &self.spans);
-        self.recent = commands::find_again(args.at(0), self.recent);
-        let command = self.recent.filter(|command| command.takes(args.len()))?;
+        let command = commands::find(args.at(0)).filter(|command| command.takes(args.len()))?;
         let key = node.store.key(args.at(command.only_key()?));
         Some(Probe::new(db, key, Intent::Write))
     }

@@ -89,6 +89,9 @@ impl Sink {
 
     /// Prefetches the keys of the next messages in `input`. Returns how many bytes these messages take.
     pub fn look_ahead(&mut self, input: &[u8]) -> usize {
+        if !self.node.store.exceeds_cpu_cache() {
+            return input.len();
+        }
         let (mut probes, mut used) = (SmallVec::<[_; 2 * AHEAD]>::new(), 0);
         for _ in 0..AHEAD {
             let Ok(Some((message, len))) = wire::split(&input[used..]) else { break };

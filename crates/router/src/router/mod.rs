@@ -67,10 +67,10 @@ use self::{
 };
 pub use self::{
     blocking::{WaitFor, WatermarkSet},
-    execution::{Executed, Single, Trace, TraceLevel, workers::WORKERS},
-    forwarding::{Flush, ForwardedReply, Links, PeerLink, Publisher, frame, reports_stalled},
+    execution::{Executed, Ran, Single, Trace, TraceLevel, workers::WORKERS},
+    forwarding::{Flush, ForwardedReply, FrameQueue, Links, PeerLink, Publisher, frame, reports_stalled},
     gate::{Need, ReplyRun},
-    local::{BATCH_LIMIT, Batch, Seen, is_walk, work},
+    local::{BATCH_LIMIT, Batch, Checks, Seen, is_walk, work},
     nearby::{FromCopy, ReplicaSource},
     outbox::{Completion, Output, PeerCompletion, Stage, Wakeups},
     request::{ReplySlot, ReplyTo, Request},

@@ -56,8 +56,8 @@ use crate::{
     },
     router::Single,
     router::{
-        Batch, Completion, ConnKey, Executed, Place, Publisher, ReplySlot, ReplyTo, Request, Router, Seen,
-        Stage, TraceLevel, WaitFor, is_walk,
+        Batch, Completion, ConnKey, Executed, Place, Publisher, ReplyRun, ReplySlot, ReplyTo, Request,
+        Router, Seen, Stage, TraceLevel, WaitFor, is_walk,
     },
     store::Key,
     telemetry::commandlog::{Kind, kept},
@@ -127,8 +127,6 @@ pub struct Session {
     /// The last input was not used up.
     has_more: bool,
     transactions: Transactions,
-    /// The command that the client sent last: most are followed by the same one.
-    recent: Option<&'static Command>,
     /// The command that it ran last, and the last one that was published for CLIENT LIST.
     last: Option<&'static Command>,
     told: Option<&'static Command>,
@@ -164,7 +162,6 @@ impl Session {
             rests: false,
             has_more: false,
             transactions: Transactions::default(),
-            recent: None,
             last: None,
             told: None,
             allowed_by: 0,
@@ -178,6 +175,14 @@ impl Session {
     /// Takes what the client sent, from the first byte that was not used yet, and runs the commands in it. Returns how
     /// many bytes were used; the rest must be given again with more behind it.
     pub fn receive(&mut self, input: &[u8], router: &mut Router) -> usize {
+        let mut batch = router.take_batch();
+        let used = self.receive_parsed(input, &mut batch, router);
+        router.return_batch(batch);
+        used
+    }
+
+    /// [`Self::receive`] for input whose first commands [`Self::parse_ahead`] has put into `batch`.
+    pub fn receive_parsed(&mut self, input: &[u8], batch: &mut Batch, router: &mut Router) -> usize {
         let (mut used, mut commands) = (0, 0);
         self.wanted = 0;
         // A pipeline that goes on in a new time slice is still one batch of replies.
@@ -192,12 +197,14 @@ impl Session {
             self.client.closing = true;
         }
         // MONITOR lines of earlier commands come before the replies to what is run now.
-        self.empty_mailbox();
+        if self.client.mailbox.is_some() {
+            self.empty_mailbox();
+        }
         router.set_client(self.client.shared.id);
-        let mut batch = router.take_batch();
+        router.revalidate(batch);
         let mut slice = TimeSlice::begin(router);
-        // Whether commands may take the short path; to be found out again after each that did not.
-        let mut may_be_short = None;
+        // The checks of the short path, while commands take it.
+        let mut checks = None;
         // The replies of the short path that wait for replicas.
         let mut run = None;
         while used < input.len() && self.may_go_on() {
@@ -207,39 +214,31 @@ impl Session {
                 break;
             }
             if batch.is_over() && !self.parser.is_within() {
-                self.parse_ahead(rest, &mut batch, router);
-                router.prefetch(std::slice::from_ref(&batch));
+                self.parse_ahead(rest, batch, router);
+                router.prefetch(std::slice::from_mut(batch));
+                checks = None;
             }
-            let len = match batch.next(rest) {
-                Some(seen) => {
-                    self.recent = seen.command;
-                    let may_be_short = may_be_short.get_or_insert_with(|| self.may_be_short(router));
-                    if *may_be_short && self.take_short_path(&seen, &mut run, router) {
-                        used += seen.len;
-                        commands += 1;
-                        continue;
-                    }
-                    if let Some(run) = run.take() {
-                        self.hold_run(run, router);
-                    }
-                    self.command(&seen, router).then_some(seen.len)
-                }
-                None => {
-                    if let Some(run) = run.take() {
-                        self.hold_run(run, router);
-                    }
-                    self.receive_odd(rest, router)
-                }
-            };
-            let Some(len) = len else { break };
+            if checks.is_none() {
+                checks = self.short_path_checks(router);
+            }
+            if let Some(checks) = checks
+                && let Some((single, len)) = &batch.peek_single(rest, self.client.db, self.client.no_touch)
+                && self.take_short_path(single, *len, checks, &mut run, router)
+            {
+                used += len;
+                commands += 1;
+                batch.skip();
+                continue;
+            }
+            let Some(len) = self.take_general_path(rest, batch, &mut run, router) else { break };
             used += len;
             commands += 1;
-            may_be_short = None;
+            checks = None;
         }
         if let Some(run) = run {
             self.hold_run(run, router);
         }
-        router.return_batch(batch);
+        router.end_input();
         if self.barriers == Barriers::Open {
             self.close_barrier(router);
         }
@@ -256,11 +255,29 @@ impl Session {
         used
     }
 
-    /// Fills `batch` with the commands at the start of `input`, without running them. See [`Router::preload_batch`].
+    /// Runs the command at the start of `input`. Returns its length; `None` if it must be given again.
+    #[inline(never)]
+    fn take_general_path(
+        &mut self,
+        input: &[u8],
+        batch: &mut Batch,
+        run: &mut Option<ReplyRun>,
+        router: &mut Router,
+    ) -> Option<usize> {
+        if let Some(run) = run.take() {
+            self.hold_run(run, router);
+        }
+        match batch.next(input) {
+            Some(seen) => self.command(&seen, router).then_some(seen.len),
+            None => self.receive_odd(input, router),
+        }
+    }
+
+    /// Fills `batch` with the commands at the start of `input`, without running them.
     #[inline]
     pub fn parse_ahead(&self, input: &[u8], batch: &mut Batch, router: &Router) {
         debug_assert!(!self.parser.is_within(), "the input begins with a command");
-        router.parse_ahead(batch, input, &self.limits(router), self.recent, self.client.db);
+        router.parse_ahead(batch, input, &self.limits(router), self.client.db);
     }
 
     /// Whether a reply has arrived that [`Self::release`] has to follow.
@@ -327,8 +344,7 @@ impl Session {
     }
 
     fn odd_command(&mut self, args: Args<'_>, len: usize, router: &mut Router) -> Option<usize> {
-        self.recent = commands::find_again(args.at(0), self.recent);
-        let seen = Seen { args, len, command: self.recent, key: None, handler: None };
+        let seen = Seen { args, len, command: commands::find(args.at(0)), key: None };
         self.command(&seen, router).then_some(len)
     }
 
@@ -554,7 +570,7 @@ impl Session {
             Ok(command) => {
                 self.last = Some(command);
                 let is_elsewhere = self.run(command, seen, discard, router);
-                self.account(command, seen, mark, is_elsewhere, router);
+                self.account(command, (&seen.args, seen.len), mark, is_elsewhere, router);
             }
             Err(error) => {
                 self.output.tail().error(&error);
@@ -585,7 +601,7 @@ impl Session {
     fn account(
         &mut self,
         command: &'static Command,
-        seen: &Seen<'_>,
+        (args, len): (&Args<'_>, usize),
         mark: Mark,
         is_elsewhere: bool,
         router: &mut Router,
@@ -598,14 +614,14 @@ impl Session {
         if is_error(bytes) {
             router.note_error(Some(command), bytes);
         }
-        let (request, reply) = (seen.len as u64, reply as u64);
+        let (request, reply) = (len as u64, reply as u64);
         if lap.is_some()
             || router.settings().stands_out(Kind::LargeRequest, request)
             || router.settings().stands_out(Kind::LargeReply, reply)
         {
-            self.look_closer(command, seen.args, nanos, request, reply, router);
+            self.look_closer(command, *args, nanos, request, reply, router);
             if router.is_monitored() && !is_refusal(self.output.since(mark)) && !self.is_shown_later() {
-                self.show(command, seen.args, router);
+                self.show(command, *args, router);
             }
         }
     }

@@ -24,7 +24,7 @@ pub(super) enum Source {
 
 impl Session {
     /// Tries this node's replica, then its copy of the key, and then a near replica. `primary` serves the key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read_nearby(
         &mut self,
         read: &Single<'_>,
@@ -58,9 +58,9 @@ impl Session {
     }
 
     /// Answers a read from this node's copy of its key, if there is one. Returns whether it has.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read_copy(&mut self, read: &Single<'_>, primary: PeerIndex, router: &mut Router) -> bool {
-        let result = router.read_copy(self.key, read, primary, self.output.tail());
+        let result = router.read_copy(self.key, read, primary, || self.output.tail());
         match result {
             FromCopy::Read => self.blocked_reads = 0,
             FromCopy::Blocked => self.blocked_reads = self.blocked_reads.saturating_add(1),

@@ -196,7 +196,7 @@ impl Output {
     }
 
     /// [`Self::reserve_slot`] for a request that later ones may have to wait for.
-    #[inline]
+    #[inline(always)]
     pub(super) fn reserve_slot_with(
         &mut self,
         footprint: Option<Footprint>,
@@ -275,6 +275,17 @@ impl Output {
         match &mut self.waiting {
             Some(waiting) if index > 0 => waiting.fill_with_copy(index, reply),
             _ => self.fill_first(awaited.batch, |ready| ready.bytes.extend_from_slice(reply)),
+        }
+    }
+
+    /// Like [`Output::fill`], for a large reply in the memory in which it has arrived.
+    pub(super) fn fill_shared(&mut self, reply_slot: ReplySlot, reply: Bytes) {
+        let Some((index, awaited)) = self.find(reply_slot) else { return };
+        debug_assert!(!awaited.discard, "the short path discards no reply");
+        self.window.finish(awaited.request, reply.len());
+        match &mut self.waiting {
+            Some(waiting) if index > 0 => waiting.fill_shared(index, reply),
+            _ => self.fill_first(awaited.batch, |ready| ready.extend_shared(reply)),
         }
     }
 

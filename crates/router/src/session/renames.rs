@@ -19,7 +19,7 @@ impl Session {
         if renames.is_empty() || self.client.user.id == UserId::NODE {
             return self.command_as_named(seen, router);
         }
-        let unknown = Seen { args: seen.args, len: seen.len, command: None, key: None, handler: None };
+        let unknown = Seen { args: seen.args, len: seen.len, command: None, key: None };
         if let Some(original) = renames.original(name) {
             let owned: OwnedArgs =
                 [original.as_bytes()].into_iter().chain(seen.args.iter().skip(1)).collect();

@@ -6,74 +6,110 @@
 //! takes the general path.
 
 use ringfort_cluster::{Epoch, Offset};
-use ringfort_protocol::Args;
 
 use super::{Session, nearby::Source};
 use crate::{
     clients::{PortKind, Replies},
-    commands::{Command, Flags, access, error::is_error},
-    router::{ForwardedReply, PeerIndex, ReplyRun, Router, Seen},
-    store::Key,
+    commands::{Flags, access, error::is_error, reply::SHARE_FROM},
+    router::{Checks, ForwardedReply, PeerIndex, ReplyRun, Router, Single},
 };
 
 impl Session {
-    /// Whether commands may take the short path. The answer holds until a command takes the general path.
-    pub(super) fn may_be_short(&self, router: &Router) -> bool {
+    /// The checks that commands need on the short path; `None` if they cannot take it. The answer holds for one batch, or until
+    /// a command takes the general path.
+    #[inline(always)]
+    pub(super) fn short_path_checks(&self, router: &Router) -> Option<Checks> {
         let client = &self.client;
         let is_plain = client.authenticated && client.replies == Replies::On && client.mailbox.is_none();
-        is_plain
+        let is_open = is_plain
             && client.door != PortKind::Replica
             && !self.is_queueing()
             && self.backlog.is_empty()
             && self.group.is_none()
             && (!client.syncs_writes() || router.topology().can_replicate())
-            && router.allows_short_path()
+            && router.allows_short_path();
+        is_open.then(|| {
+            router
+                .checks()
+                .with(Checks::PERMISSION, client.is_limited)
+                .with(Checks::GATE, client.syncs_writes())
+        })
     }
 
-    /// Whether the client's user may run a command of one key. Others are checked on the general path.
-    fn may_run_short(&mut self, command: &'static Command, args: Args<'_>, key: Key<'_>) -> bool {
-        access::may_use_one(&self.client.user, command, args, key, self.client.db, &mut self.allowed_by)
+    /// Whether the client may run a command. The general path reports why not.
+    #[inline(never)]
+    fn is_permitted(&mut self, single: &Single<'_>, router: &Router) -> bool {
+        let Single { command, args, key, db, .. } = *single;
+        (!self.client.is_limited
+            || access::may_use_one(&self.client.user, command, args, key, db, &mut self.allowed_by))
+            && !router.settings().renames.hides(command.name.as_bytes())
     }
 
-    /// Runs or forwards a command if it is one for the short path. If its reply has to wait for replicas, adds it to `run`.
-    #[inline]
+    /// Runs or forwards a command of `len` bytes, unless it needs the general path. If its reply has to wait for replicas,
+    /// adds it to `run`.
+    #[inline(always)]
     pub(super) fn take_short_path(
         &mut self,
-        seen: &Seen<'_>,
+        single: &Single<'_>,
+        len: usize,
+        checks: Checks,
         run: &mut Option<ReplyRun>,
         router: &mut Router,
     ) -> bool {
-        let (Some(command), Some(key), Some(_)) = (seen.command, seen.key, seen.handler) else {
-            return false;
-        };
-        if self.client.is_limited && !self.may_run_short(command, seen.args, key) {
-            return false;
-        }
-        if self.may_have_to_wait(command, router) || router.settings().renames.hides(command.name.as_bytes())
+        let command = single.command;
+        if checks.has(Checks::PERMISSION) && !self.is_permitted(single, router)
+            || self.may_have_to_wait(command, router)
         {
             return false;
         }
-        let Some(owner) = router.owner_of_key(key) else {
-            return self.run_short(command, seen, run, router);
-        };
-        if let Some(run) = run.take() {
+        if let Some(owner) = router.owner_of_key(single.key) {
+            return self.run_remote(single, len, owner, run, router);
+        }
+        let out = self.output.tail();
+        let mark = out.mark();
+        let Some(ran) = router.execute_short(self.key, single, checks, out) else { return false };
+        self.last = Some(command);
+        if let Some(written) = ran.written {
+            self.writes.note(&[written]);
+            if checks.has(Checks::GATE)
+                && let Some(need) = self.need_of(command, &[written], router)
+            {
+                self.add_to_run(run, mark, written, need);
+            }
+        }
+        self.account(command, (&single.args, len), mark, false, router);
+        true
+    }
+
+    /// Answers a command on a key of `owner` from a copy, or forwards it.
+    #[inline(never)]
+    fn run_remote(
+        &mut self,
+        single: &Single<'_>,
+        len: usize,
+        owner: PeerIndex,
+        run: &mut Option<ReplyRun>,
+        router: &mut Router,
+    ) -> bool {
+        let command = single.command;
+        if run.is_some()
+            && let Some(run) = run.take()
+        {
             self.hold_run(run, router);
         }
-        let read =
-            seen.single(self.client.db, self.client.no_touch).filter(|_| command.flags.has(Flags::READONLY));
-        if let Some(read) = read {
+        if command.flags.has(Flags::READONLY) {
             if self.must_drain() {
                 return false;
             }
-            let mark = self.output.tail().mark();
-            match self.read_nearby(&read, owner, router) {
+            let mark = self.output.mark();
+            match self.read_nearby(single, owner, router) {
                 Source::Here => {
                     self.last = Some(command);
-                    self.account(command, seen, mark, false, router);
+                    self.account(command, (&single.args, len), mark, false, router);
                     return true;
                 }
                 Source::Replica(peer, written)
-                    if self.forward_short(command, seen, key, peer, Some(written), router) =>
+                    if self.forward_short(single, len, peer, Some(written), router) =>
                 {
                     return true;
                 }
@@ -81,23 +117,23 @@ impl Session {
             }
         }
         // A client that has sent READONLY may read here, on the general path.
-        !self.client.readonly && self.forward_short(command, seen, key, owner, None, router)
+        !self.client.readonly && self.forward_short(single, len, owner, None, router)
     }
 
     /// Forwards a command in the run of the link to `peer`, unless it has to wait or to be redirected.
     fn forward_short(
         &mut self,
-        command: &'static Command,
-        seen: &Seen<'_>,
-        key: Key<'_>,
+        single: &Single<'_>,
+        len: usize,
         peer: PeerIndex,
         for_replica: Option<(Epoch, Offset)>,
         router: &mut Router,
     ) -> bool {
-        if self.client.door != PortKind::Client || !router.has_room_in_run(peer, seen.len) {
+        let Single { command, args, key, .. } = *single;
+        if self.client.door != PortKind::Client || !router.has_room_in_run(peer, len) {
             return false;
         }
-        let request = self.request(command, seen.args);
+        let request = self.request(command, args);
         let position = self.position(&request, &[key], router);
         if self.must_defer(position, &[key], router)
             || !router.forward_in_run(
@@ -111,9 +147,9 @@ impl Session {
             return false;
         }
         let mark = self.output.mark();
-        self.leave_ordered_reply_slot(position, false, command, seen.len);
+        self.leave_ordered_reply_slot(position, false, command, len);
         (self.last, self.postponed) = (Some(command), false);
-        self.account(command, seen, mark, true, router);
+        self.account(command, (&single.args, len), mark, true, router);
         true
     }
 
@@ -125,29 +161,13 @@ impl Session {
         }
         self.backlog.note_reply();
         self.writes.note(&reply.written);
-        self.output.fill_with_copy(reply.reply_slot, reply.bytes);
-        self.time_replies(router);
-    }
-
-    /// Runs a command, if this node can do so at once.
-    #[inline]
-    fn run_short(
-        &mut self,
-        command: &'static Command,
-        seen: &Seen<'_>,
-        run: &mut Option<ReplyRun>,
-        router: &mut Router,
-    ) -> bool {
-        let out = self.output.tail();
-        let mark = out.mark();
-        let (db, silent) = (self.client.db, self.client.no_touch);
-        let Some(written) = router.execute_short(self.key, seen, db, silent, out) else { return false };
-        self.last = Some(command);
-        self.writes.note(&written);
-        if let Some(need) = self.need_of(command, &written, router) {
-            self.add_to_run(run, mark, written[0], need);
+        match reply.memory {
+            None if reply.bytes.len() < SHARE_FROM => {
+                self.output.fill_with_copy(reply.reply_slot, reply.bytes)
+            }
+            None => self.output.fill_shared(reply.reply_slot, reply.bytes.to_vec().into()),
+            Some(memory) => self.output.fill_shared(reply.reply_slot, memory.slice_ref(reply.bytes)),
         }
-        self.account(command, seen, mark, false, router);
-        true
+        self.time_replies(router);
     }
 }

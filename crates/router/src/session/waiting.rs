@@ -5,6 +5,7 @@
 
 use std::{collections::VecDeque, ops::Range};
 
+use bytes::Bytes;
 use ringfort_protocol::Resp;
 
 use super::footprint::Footprint;
@@ -49,6 +50,7 @@ enum Content {
     /// The reply is in [`Waiting::early`].
     Early(Range<usize>),
     Own(Vec<u8>),
+    Shared(Bytes),
 }
 
 /// The size of replies, in bytes.
@@ -144,7 +146,7 @@ impl Waiting {
     pub(super) fn awaited(&self, index: usize) -> Option<&Awaited> {
         match &self.slots.get(index)?.content {
             Content::Awaited(awaited) => Some(awaited),
-            Content::Early(_) | Content::Own(_) => None,
+            Content::Early(_) | Content::Own(_) | Content::Shared(_) => None,
         }
     }
 
@@ -154,6 +156,14 @@ impl Waiting {
         self.filled_len += reply.len();
         self.own_capacity += allocated(reply.capacity());
         self.slots[index].content = Content::Own(reply);
+    }
+
+    /// Like [`Waiting::fill`], for a large reply.
+    pub(super) fn fill_shared(&mut self, index: usize, reply: Bytes) {
+        debug_assert!(index > 0 && self.awaited(index).is_some());
+        self.filled_len += reply.len();
+        self.own_capacity += allocated(reply.len());
+        self.slots[index].content = Content::Shared(reply);
     }
 
     /// Like [`Waiting::fill`], for a borrowed reply.
@@ -196,6 +206,11 @@ impl Waiting {
                     self.filled_len -= reply.len();
                     self.own_capacity -= allocated(reply.capacity());
                     ready.extend(reply);
+                }
+                Some(Content::Shared(reply)) => {
+                    self.filled_len -= reply.len();
+                    self.own_capacity -= allocated(reply.len());
+                    ready.extend_shared(reply);
                 }
                 Some(Content::Awaited(_)) | None => break,
             }

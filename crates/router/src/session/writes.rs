@@ -5,7 +5,7 @@ use ringfort_cluster::{Epoch, Offset, ShardId, Topology};
 use crate::{
     commands::wait::{WritePosition, is_lost},
     node::Node,
-    router::{LogPositions, Router, WatermarkSet},
+    router::{Router, WatermarkSet},
 };
 
 /// Epochs of one shard of which a connection remembers how far it wrote, until it asks by WAIT.
@@ -13,6 +13,9 @@ const EPOCHS_LIMIT: usize = 4;
 
 /// Writes that are remembered as they come, before they are sorted in.
 const RECENT_LIMIT: usize = 128;
+
+/// Positions that are tried before a binary search.
+const NEARBY: usize = 4;
 
 /// A connection keeps up to so many positions itself: watermarks would save no memory.
 const FEW: usize = 4;
@@ -59,7 +62,7 @@ pub struct Writes {
 impl Writes {
     /// Notes what a command has written.
     #[inline]
-    pub fn note(&mut self, written: &LogPositions) {
+    pub fn note(&mut self, written: &[WritePosition]) {
         for write in written {
             match self.recent.last_mut() {
                 Some(last) if (last.0, last.1) == (write.0, write.1) => last.2 = last.2.max(write.2),
@@ -218,12 +221,11 @@ impl Writes {
         }
         for (shard, epoch, offset) in recent.drain(..) {
             let is_it = |known: &WritePosition| (known.0, known.1) == (shard, epoch);
-            // Once a client has written to all shards, each of them lies at the index that is its number.
-            let number = usize::from(shard.0);
-            let place = if self.sorted.get(number).is_some_and(is_it) {
-                Ok(number)
-            } else {
-                self.sorted.binary_search_by_key(&(shard, epoch), |known| (known.0, known.1))
+            // Once a client has written to nearly all shards, each of them lies at or just before the index that is its number.
+            let end = self.sorted.len().min(usize::from(shard.0) + 1);
+            let place = match self.sorted[..end].iter().rev().take(NEARBY).position(is_it) {
+                Some(distance) => Ok(end - 1 - distance),
+                None => self.sorted.binary_search_by_key(&(shard, epoch), |known| (known.0, known.1)),
             };
             match place {
                 Ok(index) => self.sorted[index].2 = self.sorted[index].2.max(offset),
@@ -273,7 +275,7 @@ mod tests {
     }
 
     fn write(writes: &mut Writes, shard: u16, epoch: u64, offset: u64) {
-        writes.note(&LogPositions::from_slice(&[position(shard, epoch, offset)]));
+        writes.note(&crate::router::LogPositions::from_slice(&[position(shard, epoch, offset)]));
     }
 
     #[test]

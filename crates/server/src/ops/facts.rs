@@ -148,7 +148,7 @@ mod tests {
         let mut guard = store.lock(shard);
         let mut locked = [&mut *guard];
         let locked = Locked::new(&mut locked, store.slots_per_shard());
-        let key = Key { bytes: key.as_bytes(), hash: 1, slot };
+        let key = Key::hashed(key.as_bytes(), 1, slot);
         Db::new(locked, db, 1, Default::default()).edit(key).put_string(&[b"v"], None);
     }
 

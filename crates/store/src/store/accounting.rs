@@ -72,7 +72,7 @@ impl Shard {
         let spot = database.spot(place);
         let at = Position { slot: self.first_slot + place.table, db, hash: spot.hash() };
         // Only a census needs the name.
-        let name = if self.core.census.is_some() { database.heap.key(spot.at) } else { &[] };
+        let name = if self.core.census.is_some() { database.heap.item(spot.at).key } else { &[] };
         self.core.account(at, name, Some(old), new);
     }
 

@@ -189,7 +189,7 @@ impl Shard {
             }
             let Some(table) = self.table(db, slot) else { continue };
             for pair in run.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes)) {
-                let Some(Spot { clock, .. }) = table.first(pair as u32) else { continue };
+                let Some((_, Spot { clock, .. })) = table.first(pair as u32) else { continue };
                 let theirs = access.clock_of_age((pair >> 32) as u32);
                 match import {
                     Import::Replace => clock.set(theirs),

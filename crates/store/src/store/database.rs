@@ -4,7 +4,7 @@ use super::{
     entry::{Entry, Spot},
     heap::Heap,
     key::Key,
-    ordered::{Ordered, Pos},
+    ordered::Ordered,
     shard::Place,
     sizes::Histogram,
 };
@@ -33,9 +33,15 @@ impl Database {
     }
 
     /// Finds a key in the table of its slot.
-    #[inline]
-    pub(super) fn find(&self, table: u16, key: Key<'_>) -> Option<Pos> {
-        self.tables[usize::from(table)].find(key.hash, |spot| self.heap.key(spot.at) == key.bytes)
+    #[inline(always)]
+    pub(super) fn find(&self, table: u16, key: Key<'_>) -> Option<(Place, Entry<'_>)> {
+        for (pos, spot) in self.tables[usize::from(table)].candidates(key.hash, key.hint) {
+            let entry = Entry::new(spot, &self.heap);
+            if is_same(entry.key(), key.bytes) {
+                return Some((Place { table, pos }, entry));
+            }
+        }
+        None
     }
 
     #[inline]
@@ -81,4 +87,15 @@ impl Database {
             table.get_mut(pos).at = new;
         });
     }
+}
+
+/// `a == b`. Names of a usual length are compared as two overlapping words, which is faster than a call of `memcmp`.
+#[inline(always)]
+fn is_same(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len()
+        && match a.len() {
+            16..=32 => a.first_chunk::<16>() == b.first_chunk() && a.last_chunk::<16>() == b.last_chunk(),
+            8..16 => a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk(),
+            _ => a == b,
+        }
 }

@@ -58,6 +58,11 @@ impl<'a> Locked<'a> {
         if self.shards.len() == 1 {
             return 0;
         }
+        self.search(slot)
+    }
+
+    #[inline(never)]
+    fn search(&self, slot: u16) -> usize {
         let id = slot / self.slots_per_shard;
         let index = self.shards.binary_search_by_key(&id, |shard| shard.core.id.0);
         index.expect("the shards of all keys of a command are locked")
@@ -144,16 +149,17 @@ impl<'a> Db<'a> {
     }
 
     /// The value of a key, if it has one that has not expired. Marks the key as used.
-    #[inline]
+    #[inline(never)]
     pub fn read(&self, key: Key<'_>) -> Option<Value<'_>> {
-        let entry = self.looked_up(key)?;
-        self.shard(key).core.note_read(key.slot, &entry.spot.clock, &self.access);
+        let shard = self.shard(key);
+        let entry = self.looked_up(shard, key)?;
+        shard.core.note_read(key.slot, &entry.spot.clock, &self.access);
         Some(entry.value())
     }
 
     /// The entry of a key, without marking the key as used: for OBJECT, TYPE and TTL. Counts as a look-up.
     pub fn peek(&self, key: Key<'_>) -> Option<Peek<'_>> {
-        Some(self.peek_at(key, self.looked_up(key)?))
+        Some(self.peek_at(key, self.looked_up(self.shard(key), key)?))
     }
 
     /// The entry of a key, without marking the key as used or counting a look-up: for MEMORY USAGE and for nodes among
@@ -168,7 +174,7 @@ impl<'a> Db<'a> {
 
     /// Copies the value of a key, to be [put](Edit::put_back) elsewhere.
     pub fn copy(&self, key: Key<'_>) -> Option<Taken> {
-        let entry = self.looked_up(key)?;
+        let entry = self.looked_up(self.shard(key), key)?;
         self.shard(key).core.note_read(key.slot, &entry.spot.clock, &self.access);
         let content = match entry.value() {
             Value::Str(bytes) => Owned::Small(Encoding::Str, bytes.into()),
@@ -193,9 +199,8 @@ impl<'a> Db<'a> {
         core.epoch == epoch && core.is_unchanged(self.number, key, mark)
     }
 
-    #[inline]
-    fn looked_up(&self, key: Key<'_>) -> Option<Entry<'_>> {
-        let shard = self.shard(key);
+    #[inline(always)]
+    fn looked_up<'s>(&self, shard: &'s Shard, key: Key<'_>) -> Option<Entry<'s>> {
         let entry = self.live(shard, key);
         self.lookups.count(entry.is_some());
         // A replica that applies effects has no time of its own, and tells nothing.
@@ -227,15 +232,21 @@ impl<'a> Db<'a> {
         self.locked.shards[index]
     }
 
-    #[inline]
+    #[inline(always)]
     fn live<'s>(&self, shard: &'s Shard, key: Key<'_>) -> Option<Entry<'s>> {
-        let entry = shard.entry(self.number, shard.lookup(self.number, key)?);
+        let (_, entry) = shard.find(self.number, key)?;
         (!entry.is_over(self.now)).then_some(entry)
     }
 
     /// The command has changed nothing after all: nobody is told of keys that it has opened for change.
-    #[inline]
+    #[inline(always)]
     pub fn untouch(&mut self) {
+        if !matches!(self.locked.shards, [only] if only.core.touched.borrow().is_empty()) {
+            self.forget_changes();
+        }
+    }
+
+    fn forget_changes(&mut self) {
         for shard in self.locked.shards.iter_mut().filter(|shard| !shard.core.touched.borrow().is_empty()) {
             shard.core.touched.get_mut().retain(|touched| touched.by != By::Command);
         }
@@ -269,21 +280,22 @@ impl<'a> Db<'a> {
     /// Opens a key of another database for change: for MOVE and COPY.
     pub fn edit_in<'k>(&mut self, db: u8, key: Key<'k>) -> Edit<'_, 'k> {
         let index = self.locked.index(key.slot);
-        let shard = &mut *self.locked.shards[index];
-        let (place, access, lookups) = (shard.lookup(db, key), self.access, &self.lookups);
-        let over = place.map_or(Expiry::No, |place| shard.entry(db, place).over(self.now));
-        let mut edit = Edit {
-            shard,
-            db,
-            key,
-            place,
-            access,
-            lookups,
-            noted: false,
-            is_used: false.into(),
-            memory: None,
+        let (place, over) = match self.locked.shards[index].find(db, key) {
+            Some((place, entry)) => (Some(place), entry.over(self.now)),
+            None => (None, Expiry::No),
         };
-        if over != Expiry::No && edit.remove() {
+        if over != Expiry::No {
+            return self.edit_expired(db, key, place, over);
+        }
+        Edit::new(self.locked.shards[index], db, key, place, &self.access, &self.lookups)
+    }
+
+    /// Removes a key that has expired, and opens it.
+    #[cold]
+    fn edit_expired<'k>(&mut self, db: u8, key: Key<'k>, place: Option<Place>, over: Expiry) -> Edit<'_, 'k> {
+        let index = self.locked.index(key.slot);
+        let mut edit = Edit::new(self.locked.shards[index], db, key, place, &self.access, &self.lookups);
+        if edit.remove() {
             edit.log(&[b"DEL", key.bytes]);
             edit.shard.core.count_expired(over);
             if let Some(touched) =
@@ -325,7 +337,7 @@ impl<'a> Db<'a> {
     }
 
     /// Like [`Db::log_command`], but copies the command's encoding if it has one.
-    #[inline]
+    #[inline(always)]
     pub fn log_args(&mut self, key: Key<'_>, args: Args<'_>) {
         let shard = &mut *self.locked.shards[self.locked.index(key.slot)];
         shard.note_modified(self.number, key, &self.access);
@@ -474,7 +486,7 @@ pub struct Edit<'s, 'k> {
     db: u8,
     key: Key<'k>,
     place: Option<Place>,
-    access: Access,
+    access: &'s Access,
     lookups: &'s Lookups,
     /// Whether the change was noted for requests that wait for the key.
     noted: bool,
@@ -484,7 +496,19 @@ pub struct Edit<'s, 'k> {
     memory: Option<&'k Bytes>,
 }
 
-impl<'k> Edit<'_, 'k> {
+impl<'s, 'k> Edit<'s, 'k> {
+    #[inline(always)]
+    fn new(
+        shard: &'s mut Shard,
+        db: u8,
+        key: Key<'k>,
+        place: Option<Place>,
+        access: &'s Access,
+        lookups: &'s Lookups,
+    ) -> Self {
+        Self { shard, db, key, place, access, lookups, noted: false, is_used: false.into(), memory: None }
+    }
+
     /// Its value, for a command that also returns it. Counts as a look-up.
     pub fn read(&self) -> Option<Value<'_>> {
         self.lookups.count(self.place.is_some());
@@ -492,7 +516,7 @@ impl<'k> Edit<'_, 'k> {
             self.shard.core.missed(self.db, self.key);
         }
         if let Some(place) = self.place.filter(|_| !self.is_used.replace(true)) {
-            self.shard.core.note_read(self.key.slot, &self.shard.spot(self.db, place).clock, &self.access);
+            self.shard.core.note_read(self.key.slot, &self.shard.spot(self.db, place).clock, self.access);
         }
         self.value()
     }
@@ -519,6 +543,17 @@ impl<'k> Edit<'_, 'k> {
 
     /// Gives the key a string, which comes in pieces, with this deadline, whatever it held before.
     pub fn put_string(&mut self, value: &[&[u8]], deadline: Option<u64>) {
+        if let (Some(place), &[value]) = (self.place, value)
+            && value.len() <= INLINE_STRING
+        {
+            self.note_first_change();
+            let clock =
+                |clock| if self.is_used.replace(true) { None } else { Some(self.access.after_use(clock)) };
+            if self.shard.replace_string(self.db, place, &self.key, clock, deadline, value) {
+                self.shard.core.changes += 1;
+                return self.report_write();
+            }
+        }
         let len = value.iter().map(|piece| piece.len()).sum::<usize>();
         if len > INLINE_STRING {
             let kept = self.memory.and_then(|memory| part_of(memory, value));
@@ -572,6 +607,12 @@ impl<'k> Edit<'_, 'k> {
                 self.retire(old);
             }
         }
+        self.report_write();
+    }
+
+    /// Reports the key's new size to the memory estimate.
+    #[inline(always)]
+    fn report_write(&self) {
         if self.shard.core.follows(self.key.hash) {
             let bytes = self.shard.entry(self.db, self.occupied()).heap_bytes() + SPOT;
             self.shard.core.outlook.write(self.key.hash, bytes);
@@ -782,13 +823,13 @@ impl<'k> Edit<'_, 'k> {
 
     /// Appends an effect on this key to its shard's log. The command returns [`super::super::commands::Done::Logged`].
     pub fn log(&mut self, effect: &[&[u8]]) {
-        self.shard.note_modified(self.db, self.key, &self.access);
+        self.shard.note_modified(self.db, self.key, self.access);
         self.shard.core.log_effect(self.db, Some(self.key), effect.iter().copied());
     }
 
     /// Appends an effect on this key to its shard's log. Takes the effect as the arguments of a command.
     pub fn log_args(&mut self, effect: Args<'_>) {
-        self.shard.note_modified(self.db, self.key, &self.access);
+        self.shard.note_modified(self.db, self.key, self.access);
         self.shard.core.log_effect(self.db, Some(self.key), effect.iter());
     }
 
@@ -809,7 +850,7 @@ impl<'k> Edit<'_, 'k> {
     }
 
     /// Counts this edit as one use of the key, and returns the key's clock.
-    #[inline]
+    #[inline(always)]
     fn note_use(&self, place: Place) -> u32 {
         let clock = &self.shard.spot(self.db, place).clock;
         if !self.is_used.replace(true) {
@@ -825,18 +866,34 @@ impl<'k> Edit<'_, 'k> {
     /// The one place where a change is noticed. Call it before the change is made.
     fn mark(&mut self) {
         self.shard.core.changes += 1;
-        if !std::mem::replace(&mut self.noted, true) {
-            if self.shard.core.undo.is_some() {
-                self.shard.save(self.db, self.key, self.place);
-            }
-            if self.shard.core.frozen.is_some() {
-                self.shard.save_original(self.db, self.key, self.place);
-            }
-            // Write commands have waited for the recall. After any other change, a lease must not be renewed with the old value.
-            self.shard.core.recall_unclaimed(self.key.hash);
-            self.shard.core.note_change(self.db, self.key);
-            self.shard.core.touch(self.db, self.key, self.place.is_some(), By::Command);
+        self.note_first_change();
+    }
+
+    #[inline(always)]
+    fn note_first_change(&mut self) {
+        let core = &self.shard.core;
+        let is_observed = core.undo.is_some()
+            | core.frozen.is_some()
+            | core.read_leases.is_some()
+            | core.waiting.is_some()
+            | core.feed.is_wanted();
+        if !std::mem::replace(&mut self.noted, true) && is_observed {
+            self.notify_observers();
         }
+    }
+
+    #[inline(never)]
+    fn notify_observers(&mut self) {
+        if self.shard.core.undo.is_some() {
+            self.shard.save(self.db, self.key, self.place);
+        }
+        if self.shard.core.frozen.is_some() {
+            self.shard.save_original(self.db, self.key, self.place);
+        }
+        // Write commands have waited for the recall. After any other change, a lease must not be renewed with the old value.
+        self.shard.core.recall_unclaimed(self.key.hash);
+        self.shard.core.note_change(self.db, self.key);
+        self.shard.core.touch(self.db, self.key, self.place.is_some(), By::Command);
     }
 }
 

@@ -22,6 +22,7 @@ pub(super) struct Spot {
 }
 
 impl Spot {
+    #[inline(always)]
     pub(super) fn new(hash: u32, at: At, clock: u32) -> Self {
         Self { hash, at, clock: Clock::new(clock) }
     }
@@ -89,11 +90,12 @@ impl<'s> Entry<'s> {
         Self { spot, item: heap.item(spot.at), heap }
     }
 
+    #[inline]
     pub(super) fn key(&self) -> &'s [u8] {
         self.item.key
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn value(&self) -> Value<'s> {
         match self.item.encoding() {
             Some(Encoding::Str) => Value::Str(self.item.value),
@@ -112,6 +114,7 @@ impl<'s> Entry<'s> {
         self.heap.object(&self.item)
     }
 
+    #[inline]
     pub(super) fn deadline(&self) -> Option<u64> {
         self.item.deadline
     }
@@ -122,13 +125,13 @@ impl<'s> Entry<'s> {
     }
 
     /// Whether the key, or all of its fields, have expired at `now`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_over(&self, now: u64) -> bool {
         self.over(now) != Expiry::No
     }
 
     /// Whether the key, or all of its fields, have expired at `now`, and which of these.
-    #[inline]
+    #[inline(always)]
     pub(super) fn over(&self, now: u64) -> Expiry {
         if self.deadline().is_some_and(|deadline| deadline <= now) {
             return Expiry::Key;
@@ -140,7 +143,7 @@ impl<'s> Entry<'s> {
     }
 
     /// Its value, if that is a large hash: only large hashes have fields with deadlines.
-    #[inline]
+    #[inline(always)]
     fn hash_object(&self) -> Option<&'s Hash> {
         match self.object()? {
             Object::Hash(hash) => Some(hash),

@@ -243,5 +243,5 @@ impl Core {
 }
 
 fn key_of<'s>(entry: &Entry<'s>, slot: u16) -> Key<'s> {
-    Key { bytes: entry.key(), hash: entry.spot.hash(), slot }
+    Key::hashed(entry.key(), entry.spot.hash(), slot)
 }

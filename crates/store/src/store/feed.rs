@@ -84,7 +84,7 @@ pub struct Touched {
 impl Touched {
     /// The key.
     pub fn key(&self) -> Key<'_> {
-        Key { bytes: &self.name, hash: self.hash, slot: self.slot }
+        Key::hashed(&self.name, self.hash, self.slot)
     }
 }
 
@@ -131,7 +131,7 @@ impl Core {
         }
     }
 
-    fn note(&self, db: u8, Key { bytes, hash, slot }: Key<'_>, existed: bool, by: By) {
+    fn note(&self, db: u8, Key { bytes, hash, slot, .. }: Key<'_>, existed: bool, by: By) {
         let mut touched = self.touched.borrow_mut();
         if touched.len() < if by == By::Miss { MISSES_LIMIT } else { NOTES_LIMIT } {
             touched.push(Touched {

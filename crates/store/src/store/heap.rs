@@ -190,15 +190,9 @@ fn block(len: usize) -> usize {
 
 impl Heap {
     /// The item at a position.
-    #[inline]
+    #[inline(always)]
     pub(super) fn item(&self, at: At) -> Item<'_> {
         Item::read(self.memory(at))
-    }
-
-    /// The key of the item at a position.
-    #[inline]
-    pub(super) fn key(&self, at: At) -> &[u8] {
-        item::key_of(self.memory(at))
     }
 
     /// Prefetches the memory of the item at a position: only the beginning of a long one.
@@ -216,6 +210,12 @@ impl Heap {
         }
     }
 
+    /// The number of its segments.
+    #[inline]
+    pub(super) fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
     /// Adds the memory that [`Heap::locate_item`] reads. The position may be outdated.
     #[inline]
     pub(super) fn locate_segment(&self, at: At, regions: &mut Regions) {
@@ -225,7 +225,7 @@ impl Heap {
     }
 
     /// Adds the beginning of the item at a position, which may be outdated.
-    #[inline]
+    #[inline(always)]
     pub(super) fn locate_item(&self, at: At, regions: &mut Regions) {
         let start = match at.alone() {
             None => self
@@ -246,6 +246,7 @@ impl Heap {
     }
 
     /// The object of an item.
+    #[inline]
     pub(super) fn object(&self, item: &Item<'_>) -> Option<&Object> {
         Some(&self.objects[item.object()? as usize])
     }
@@ -310,6 +311,17 @@ impl Heap {
         let object = self.remove(at);
         let at = self.add(key, deadline, content);
         Replaced { at, deadline: old_deadline, bytes: (before, self.weight(at)), object }
+    }
+
+    /// Replaces a string by one that needs a block of the same size: see [`item::replace_string`].
+    #[inline(always)]
+    pub(super) fn replace_string(
+        &mut self,
+        at: At,
+        deadline: Option<u64>,
+        value: &[u8],
+    ) -> Option<(Option<u64>, usize)> {
+        item::replace_string(self.memory_mut(at), deadline, value, |old, new| block(old) == block(new))
     }
 
     /// Gives an item another deadline. Returns where it is now.
@@ -453,7 +465,7 @@ impl Heap {
     }
 
     /// The memory from a position on: to the end of the item if it lies alone, else to the end of the segment.
-    #[inline]
+    #[inline(always)]
     fn memory(&self, at: At) -> &[u8] {
         match at.alone() {
             None => &self.segments[at.segment()].bytes[at.offset()..],
@@ -461,6 +473,7 @@ impl Heap {
         }
     }
 
+    #[inline(always)]
     fn memory_mut(&mut self, at: At) -> &mut [u8] {
         match at.alone() {
             None => &mut self.segments[at.segment()].bytes[at.offset()..],

@@ -86,18 +86,21 @@ impl<'s> Item<'s> {
     /// The item that `bytes` begins with.
     #[inline(always)]
     pub(super) fn read(bytes: &'s [u8]) -> Self {
-        let Head { flags, deadline_at, key, end } = Head::read(bytes);
-        let deadline = (flags & DEADLINE != 0).then(|| {
-            let raw = bytes[deadline_at..].first_chunk().expect("a flag tells that there is a deadline");
-            u64::from_le_bytes(*raw)
-        });
-        Self {
-            key: &bytes[key..end.value],
-            deadline,
-            encoding: flags & ENCODING,
-            value: &bytes[end.value..end.item],
-            len: end.item,
+        let (&[flags, short, low, high], mut rest) =
+            bytes.split_first_chunk::<HEAD>().expect("an item has a head");
+        let (mut key_len, mut deadline) = (usize::from(short), None);
+        if flags & LONG_KEY != 0 {
+            let (long, after) = rest.split_first_chunk().expect("a flag tells that there is a long length");
+            (key_len, rest) = (u32::from_le_bytes(*long) as usize, after);
         }
+        if flags & DEADLINE != 0 {
+            let (raw, after) = rest.split_first_chunk().expect("a flag tells that there is a deadline");
+            (deadline, rest) = (Some(u64::from_le_bytes(*raw)), after);
+        }
+        let (key, rest) = rest.split_at(key_len);
+        let value =
+            if flags & ALONE == 0 { &rest[..usize::from(u16::from_le_bytes([low, high]))] } else { rest };
+        Self { key, deadline, encoding: flags & ENCODING, value, len: bytes.len() - rest.len() + value.len() }
     }
 
     /// An [`Encoding`], or [`OBJECT`].
@@ -106,22 +109,42 @@ impl<'s> Item<'s> {
     }
 
     /// The form of its small value; `None` if the value is an object.
+    #[inline]
     pub(super) fn encoding(&self) -> Option<Encoding> {
         (self.encoding != OBJECT).then(|| Encoding::from_bits(self.encoding))
     }
 
     /// The number of its object; `None` if the value is a small one.
+    #[inline]
     pub(super) fn object(&self) -> Option<u32> {
         let number = self.value.first_chunk().filter(|_| self.encoding == OBJECT)?;
         Some(u32::from_le_bytes(*number))
     }
 }
 
-/// The key of the item that `bytes` begins with.
-#[inline]
-pub(super) fn key_of(bytes: &[u8]) -> &[u8] {
-    let Head { key, end, .. } = Head::read(bytes);
-    &bytes[key..end.value]
+/// Overwrites the string in the item that `bytes` begins with, if `fits` accepts the item's old and new length, and the item
+/// neither gains nor loses a deadline. Returns the old deadline and the old length of the string.
+#[inline(always)]
+pub(super) fn replace_string(
+    bytes: &mut [u8],
+    deadline: Option<u64>,
+    value: &[u8],
+    fits: impl FnOnce(usize, usize) -> bool,
+) -> Option<(Option<u64>, usize)> {
+    if bytes[0] & (ENCODING | LONG_KEY | DEADLINE | ALONE)
+        != Encoding::Str as u8 | if deadline.is_some() { DEADLINE } else { 0 }
+    {
+        return None;
+    }
+    let End { value: start, item: end } = Head::read(bytes).end;
+    if !fits(end, start + value.len()) {
+        return None;
+    }
+    let old = deadline
+        .and_then(|new| Some(u64::from_le_bytes(std::mem::replace(deadline_mut(bytes)?, new.to_le_bytes()))));
+    bytes[VALUE_LEN].copy_from_slice(&(value.len() as u16).to_le_bytes());
+    bytes[start..start + value.len()].copy_from_slice(value);
+    Some((old, end - start))
 }
 
 /// The bytes of a deadline within the item that `bytes` begins with, if it has one.
@@ -154,8 +177,6 @@ pub(super) fn splice(bytes: &mut [u8], cut: Range<usize>, with: &[&[u8]]) {
 struct Head {
     flags: u8,
     deadline_at: usize,
-    /// Where the key begins.
-    key: usize,
     end: End,
 }
 
@@ -166,7 +187,7 @@ struct End {
 }
 
 impl Head {
-    #[inline]
+    #[inline(always)]
     fn read(bytes: &[u8]) -> Self {
         let [flags, short, low, high] = *bytes.first_chunk::<HEAD>().expect("an item has a head");
         let (deadline_at, key_len) = if flags & LONG_KEY == 0 {
@@ -179,7 +200,7 @@ impl Head {
         let value = key + key_len;
         let len = usize::from(u16::from_le_bytes([low, high]));
         let item = if flags & ALONE == 0 { value + len } else { bytes.len() };
-        Self { flags, deadline_at, key, end: End { value, item } }
+        Self { flags, deadline_at, end: End { value, item } }
     }
 }
 
@@ -202,7 +223,7 @@ mod tests {
                         (item.len, item.encoding(), item.object()),
                         (parts.len(), Some(Encoding::Str), None)
                     );
-                    assert_eq!(key_of(&bytes), key);
+                    assert_eq!(Item::read(&bytes).key, key);
                     assert_eq!(deadline_mut(&mut bytes).map(|raw| u64::from_le_bytes(*raw)), deadline);
                     value_mut(&mut bytes).reverse();
                     assert_eq!(Item::read(&bytes).value, b"eulav");

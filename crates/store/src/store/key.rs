@@ -3,6 +3,8 @@
 use ringfort_protocol::slot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::ordered::IndexHint;
+
 // The protocol's crate knows the slot of a key, and the cluster's crate the node that serves a slot. Neither knows the
 // other, so it is checked here that they mean the same slots.
 const _: () =
@@ -17,23 +19,33 @@ pub struct Key<'a> {
     pub hash: u32,
     /// Its slot, `0..16384`.
     pub slot: u16,
+    /// Where prefetching has seen its entry.
+    pub hint: IndexHint,
 }
 
 impl<'a> Key<'a> {
     /// Hashes a key with the cluster's seed.
     pub fn new(bytes: &'a [u8], seed: u64) -> Self {
-        Self { bytes, hash: hash(bytes, seed), slot: slot(bytes) }
+        Self::hashed(bytes, hash(bytes, seed), slot(bytes))
+    }
+
+    /// A key whose hash and slot are known.
+    #[inline]
+    pub const fn hashed(bytes: &'a [u8], hash: u32, slot: u16) -> Self {
+        Self { bytes, hash, slot, hint: IndexHint::NONE }
     }
 }
 
 impl Key<'static> {
     /// A key without its bytes. Its hash and its slot are enough to prefetch its entry.
+    #[inline]
     pub fn unnamed(hash: u32, slot: u16) -> Self {
-        Self { bytes: &[], hash, slot }
+        Self::hashed(&[], hash, slot)
     }
 }
 
 /// The hash by which keys, and members of large collections, are ordered.
+#[inline]
 pub fn hash(bytes: &[u8], seed: u64) -> u32 {
     (xxh3_64_with_seed(bytes, seed) >> 32) as u32
 }

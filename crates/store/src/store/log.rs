@@ -226,7 +226,7 @@ impl Log {
     }
 
     /// Appends a record of `len` bytes. If the log keeps records, `put` writes it, with the given byte as its database.
-    #[inline]
+    #[inline(always)]
     fn append_with(&mut self, db: u8, len: usize, put: impl FnOnce(&mut Vec<u8>, u8)) {
         if self.group != Group::Goes {
             self.newest = self.end;

@@ -65,6 +65,7 @@ pub use self::{
     key::Key,
     keys::Point,
     offer::Offer,
+    ordered::IndexHint,
     prefetch::{Intent, Probe},
     shadow::Gain,
     shard::{Core, DATABASES, Role, Shard},

@@ -22,6 +22,9 @@ const SPARSEST: usize = 64;
 /// Most items are at most this many places away from where their hash suggests.
 const NEAR: usize = 5;
 
+/// A page with up to this many items is searched from its start.
+const FEW: usize = 4;
+
 /// A directory has room for this many places inline, which saves a cache miss in tables of up to some 1,400 items.
 const INLINE_PLACES: usize = 16;
 
@@ -43,6 +46,15 @@ pub trait Item {
 pub struct Pos {
     page: u32,
     index: u32,
+}
+
+/// The index that an item had in its page at an earlier look-up. It is checked before use, so it may be outdated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexHint(u8);
+
+impl IndexHint {
+    /// No hint: an index beyond the end of a page.
+    pub const NONE: Self = Self(u8::MAX);
 }
 
 /// A hash table whose items lie in the order of their hashes.
@@ -96,6 +108,21 @@ impl<T: Item> Page<T> {
         Some((start, self.items[start..].first_chunk()?))
     }
 
+    /// An index from which a forward search soon finds all items with this hash.
+    #[inline(always)]
+    fn search_from(&self, hash: u32, hint: IndexHint) -> usize {
+        let (items, hint) = (&self.items[..], usize::from(hint.0));
+        if items.len() <= FEW {
+            0
+        } else if items.get(hint).is_some_and(|item| item.hash() == hash)
+            && (hint == 0 || items[hint - 1].hash() < hash)
+        {
+            hint
+        } else {
+            self.lower_bound(hash)
+        }
+    }
+
     /// Index of the first item whose hash is at least `hash`, which belongs into this page.
     #[inline]
     fn lower_bound(&self, hash: u32) -> usize {
@@ -145,19 +172,29 @@ impl<T: Item> Ordered<T> {
     /// Finds the item with this hash that `is` accepts.
     #[inline]
     pub fn find(&self, hash: u32, is: impl Fn(&T) -> bool) -> Option<Pos> {
-        let number = self.page_of(hash);
-        let page = self.page(number);
-        let from = page.lower_bound(hash);
-        let run = page.items[from..].iter().take_while(|item| item.hash() == hash);
-        let index = from + run.enumerate().find(|(_, item)| is(item))?.0;
-        Some(Pos { page: number, index: index as u32 })
+        self.candidates(hash, IndexHint::NONE).find(|(_, item)| is(item)).map(|(pos, _)| pos)
     }
 
-    /// The first item with this hash.
-    #[inline]
-    pub fn first(&self, hash: u32) -> Option<&T> {
-        let page = self.page(self.page_of(hash));
-        page.items.get(page.lower_bound(hash)).filter(|item| item.hash() == hash)
+    /// The items with this hash.
+    #[inline(always)]
+    pub fn candidates(&self, hash: u32, hint: IndexHint) -> impl Iterator<Item = (Pos, &T)> {
+        let number = self.page_of(hash);
+        let page = self.page(number);
+        let mut index = page.search_from(hash, hint);
+        while page.items.get(index).is_some_and(|item| item.hash() < hash) {
+            index += 1;
+        }
+        std::iter::from_fn(move || {
+            let item = page.items.get(index).filter(|item| item.hash() == hash)?;
+            index += 1;
+            Some((Pos { page: number, index: index as u32 - 1 }, item))
+        })
+    }
+
+    /// The first item with this hash, and a hint for the next look-up.
+    #[inline(always)]
+    pub fn first(&self, hash: u32) -> Option<(IndexHint, &T)> {
+        self.candidates(hash, IndexHint::NONE).next().map(|(pos, item)| (IndexHint(pos.index as u8), item))
     }
 
     /// Adds the memory that a look-up of this hash reads after `level` others: in a large table the directory and the page,

@@ -11,7 +11,12 @@ use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 use smallvec::SmallVec;
 
 use super::{
-    Db, Key, Shard, Store, copy::Position, database::Database, entry::Spot, heap::At, ordered::Ordered,
+    Db, Key, Shard, Store,
+    copy::Position,
+    database::Database,
+    entry::Spot,
+    heap::At,
+    ordered::{IndexHint, Ordered},
 };
 
 /// The number of probes that lists hold inline.
@@ -20,6 +25,12 @@ const USUAL_PROBES: usize = 32;
 /// The most cache lines in one burst, and the most that one level of a probe usually adds.
 const BURST: usize = 128;
 const LINES_PER_LEVEL: usize = 32;
+
+/// The list of a heap's segments is usually cached up to this length, and needs no level of its own.
+const CACHED_SEGMENTS: usize = 64;
+
+/// Entries of up to this many bytes in all stay in the processor's caches, so prefetching costs more than it saves.
+const CACHED_BYTES: usize = 2 << 20;
 
 /// Bytes of a cache line.
 const LINE: usize = 64;
@@ -41,6 +52,7 @@ pub struct Probe {
     slot: u16,
     hash: u32,
     next: Level,
+    hint: IndexHint,
 }
 
 /// The memory that a probe prefetches next.
@@ -60,7 +72,13 @@ impl Probe {
     /// A probe for a key in database `db`. Only the hash and the slot of the key count.
     #[inline]
     pub fn new(db: u8, key: Key<'_>, intent: Intent) -> Self {
-        Self { db, intent, slot: key.slot, hash: key.hash, next: Level::Table }
+        Self { db, intent, slot: key.slot, hash: key.hash, next: Level::Table, hint: IndexHint::NONE }
+    }
+
+    /// Where the probe has found its key.
+    #[inline]
+    pub fn hint(&self) -> IndexHint {
+        self.hint
     }
 
     /// A probe for a key that was just sampled at position `at`, and is about to be evicted.
@@ -86,13 +104,20 @@ impl Probe {
             }
             Level::Segment => {
                 let at = match table.first(self.hash) {
-                    Some(spot) => spot.at,
+                    Some((hint, spot)) => {
+                        self.hint = hint;
+                        spot.at
+                    }
                     None if self.intent == Intent::Read => return self.next = Level::Done,
                     None => {
                         regions.add(table.rest_of_page(self.hash));
                         heap.next_free()
                     }
                 };
+                if heap.segment_count() <= CACHED_SEGMENTS {
+                    heap.locate_item(at, regions);
+                    return self.next = Level::Done;
+                }
                 heap.locate_segment(at, regions);
                 Level::Item(at)
             }
@@ -163,6 +188,12 @@ fn probes_of(db: u8, keys: &[Key<'_>], intent: Intent) -> SmallVec<[Probe; USUAL
 }
 
 impl Store {
+    /// Whether the store is large enough for prefetching to pay.
+    #[inline]
+    pub fn exceeds_cpu_cache(&self) -> bool {
+        self.outlines.estimate_used() > CACHED_BYTES
+    }
+
     /// Prefetches the memory that reads of these keys need.
     pub fn prefetch(&self, db: u8, keys: &[Key<'_>]) {
         self.prefetch_all(&mut probes_of(db, keys, Intent::Read));
@@ -314,15 +345,15 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_reaches_its_item_in_four_levels_or_six_in_a_large_table() {
-        for (count, levels) in [(100, 4), (1_000, 6)] {
+    fn a_probe_reaches_its_item_in_three_levels_or_more_in_a_large_shard() {
+        for (count, levels) in [(100, 3), (1_000, 5), (70_000, 6)] {
             let mut shard = Shard::with_one_table(7);
             let names: Vec<String> = (0..count).map(|number| format!("key:{number}")).collect();
             let keys: Vec<Key<'_>> = names.iter().map(|name| shard.key(name.as_bytes())).collect();
             for key in &keys {
                 shard.insert(0, *key, 0, None, Content::Small(Encoding::Str, &[b"value"]));
             }
-            for key in keys {
+            for key in keys.into_iter().take(1_000) {
                 let (mut probe, mut regions) = (Probe::new(0, key, Intent::Read), Regions::default());
                 (0..levels).for_each(|_| probe.advance(&shard, &mut regions));
                 assert_eq!(probe.next, Level::Done);
@@ -330,6 +361,26 @@ mod tests {
                 let item = regions.lines[regions.len - 3]..regions.lines[regions.len - 1];
                 assert!(item.contains(&stored.as_ptr()));
             }
+        }
+    }
+
+    #[test]
+    fn a_key_is_found_with_any_hint_even_among_keys_of_the_same_hash() {
+        let mut shard = Shard::with_one_table(7);
+        let names: Vec<String> =
+            (0..90).map(|number| format!("{number:^width$}", width = number / 3 + 6)).collect();
+        let keys: Vec<Key<'_>> =
+            (0..).zip(&names).map(|(at, name)| Key::hashed(name.as_bytes(), (at / 3) << 27, 0)).collect();
+        let mut hints = Vec::new();
+        for key in &keys {
+            shard.insert(0, *key, 0, None, Content::Small(Encoding::Str, &[b"value"]));
+            hints.push(shard.table(0, 0).unwrap().first(key.hash).unwrap().0);
+        }
+        shard.remove(0, shard.lookup(0, keys[0]).unwrap());
+        for hint in hints {
+            let found = |key: &Key<'_>| shard.find(0, Key { hint, ..*key }).map(|(_, entry)| entry.key());
+            assert_eq!(found(&keys[0]), None);
+            keys[1..].iter().for_each(|key| assert_eq!(found(key), Some(key.bytes)));
         }
     }
 }

@@ -35,13 +35,14 @@ use super::{
     quota::Quota,
     read_leases::ReadLeases,
     s3fifo::Admission,
+    sizes::SizeClass,
     slot_rules::ShardRules,
     throttle::Meter,
     transactions::Transactions,
     trash::Dropped,
     undo::Undo,
     unreplicated::Unreplicated,
-    value::{Object, Value},
+    value::{Kind, Object, Value},
     victims::VictimIndex,
     waiting::Waiting,
 };
@@ -83,6 +84,8 @@ pub struct Core {
     pub transactions: Option<Box<Transactions>>,
     /// The rules by which its keys get their slots; `None` if there never was one.
     pub(super) slot_rules: Option<Box<ShardRules>>,
+    /// The read leases that other nodes hold on its keys; `None` if there are none.
+    pub(super) read_leases: Option<Box<ReadLeases>>,
     /// Requests that wait for its keys, and marks of WATCH; `None` if there are none.
     pub(super) waiting: Option<Box<Waiting>>,
     /// The estimate of what more memory would bring, shared by the node's shards.
@@ -99,8 +102,6 @@ pub struct Core {
     pub epoch: Epoch,
     /// Its state in the journal.
     pub(super) journaled: Journaled,
-    /// The read leases that other nodes hold on its keys; `None` if there are none.
-    pub(super) read_leases: Option<Box<ReadLeases>>,
     /// The copy follows no epoch below this one: a copy promises that to a leader that looks for a new primary.
     pub refuses_below: Epoch,
     /// The version of the topology by which a primary made or fed this copy. An older topology may not know of the copy
@@ -191,6 +192,12 @@ pub struct Shard {
 }
 
 impl Core {
+    /// Whether a transaction, a slot rule or a read lease may hold a command back. This is one test for zero.
+    #[inline(always)]
+    pub fn restricts_keys(&self) -> bool {
+        self.transactions.is_some() | self.slot_rules.is_some() | self.read_leases.is_some()
+    }
+
     /// Whether reads and writes of the key with this hash must be reported to the [`MemoryEstimate`].
     #[inline]
     pub(super) fn follows(&self, hash: u32) -> bool {
@@ -320,9 +327,13 @@ impl Shard {
 
     /// Finds a key, whether it has expired or not.
     pub(super) fn lookup(&self, db: u8, key: Key<'_>) -> Option<Place> {
-        let table = key.slot - self.first_slot;
-        let pos = self.database(db)?.find(table, key)?;
-        Some(Place { table, pos })
+        Some(self.find(db, key)?.0)
+    }
+
+    /// Like [`Shard::lookup`], with the entry.
+    #[inline(always)]
+    pub(super) fn find(&self, db: u8, key: Key<'_>) -> Option<(Place, Entry<'_>)> {
+        self.database(db)?.find(key.slot - self.first_slot, key)
     }
 
     /// Bytes of memory that the value of a key takes; 0 if there is no such key.
@@ -382,7 +393,7 @@ impl Shard {
         self.database_of(db).entry(place)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn spot(&self, db: u8, place: Place) -> &Spot {
         self.database_of(db).spot(place)
     }
@@ -422,6 +433,41 @@ impl Shard {
         }
         self.tidy(db);
         object
+    }
+
+    /// Replaces a small string without moving its item, if that is possible. Returns whether it was. `clock` may then give
+    /// the entry a new clock.
+    #[inline(always)]
+    pub(super) fn replace_string(
+        &mut self,
+        db: u8,
+        place: Place,
+        key: &Key<'_>,
+        clock: impl FnOnce(u32) -> Option<u32>,
+        deadline: Option<u64>,
+        value: &[u8],
+    ) -> bool {
+        let Some(database) = self.databases[usize::from(db)].as_deref_mut() else { return false };
+        let spot = database.tables[usize::from(place.table)].get(place.pos);
+        let Some((old_deadline, old_len)) = database.heap.replace_string(spot.at, deadline, value) else {
+            return false;
+        };
+        if let Some(new) = clock(spot.clock.get()) {
+            spot.clock.set(new);
+        }
+        if old_len != value.len() {
+            let class = |len: usize| SizeClass::new(Kind::Str, len as u64);
+            database.sizes.change(class(old_len), class(value.len()));
+        }
+        if old_deadline != deadline {
+            let [old, new] = [old_deadline, deadline].map(|deadline| Some(Footprint { bytes: 0, deadline }));
+            self.core.account(Position { slot: key.slot, db, hash: key.hash }, key.bytes, old, new);
+            // The notes for expiry are lower bounds, so they hold for a later deadline.
+            if deadline < old_deadline {
+                self.note_soonest(db, place);
+            }
+        }
+        true
     }
 
     /// Replaces bytes of a small value.

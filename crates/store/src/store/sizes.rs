@@ -36,7 +36,14 @@ impl Value<'_> {
 
     #[inline]
     pub(super) fn size_class(&self) -> SizeClass {
-        SizeClass { kind: self.kind(), bits: (u64::BITS - self.length().leading_zeros()) as u8 }
+        SizeClass::new(self.kind(), self.length())
+    }
+}
+
+impl SizeClass {
+    #[inline]
+    pub(super) fn new(kind: Kind, length: u64) -> Self {
+        Self { kind, bits: (u64::BITS - length.leading_zeros()) as u8 }
     }
 }
 

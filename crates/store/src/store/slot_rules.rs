@@ -112,13 +112,18 @@ pub enum Found {
 
 impl Store {
     /// A key as this node's rule has it.
-    #[inline]
+    #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         let slot = match self.slot_rules.has_any.load(Ordering::Acquire) {
-            true => self.slot_rules.now.load().in_force.slot(bytes),
+            true => self.slot_by_rule(bytes),
             false => slot(bytes),
         };
-        Key { bytes, hash: hash(bytes, self.hash_seed), slot }
+        Key::hashed(bytes, hash(bytes, self.hash_seed), slot)
+    }
+
+    #[inline(never)]
+    fn slot_by_rule(&self, name: &[u8]) -> u16 {
+        self.slot_rules.now.load().in_force.slot(name)
     }
 
     /// The rules that this node goes by.
@@ -177,7 +182,7 @@ impl Core {
 
     /// Whether a key is not served at the moment, at the primary: a transaction holds it, or it may have another slot. Who
     /// needs it waits.
-    #[inline]
+    #[inline(always)]
     pub fn refuses(&self, key: Key<'_>) -> bool {
         !self.is_open() && (self.is_held(key.hash) || self.is_elsewhere(key))
     }
@@ -195,7 +200,7 @@ impl Core {
             None if self.has_one_table => 0,
             None => slot(bytes),
         };
-        Key { bytes, hash: hash(bytes, seed), slot }
+        Key::hashed(bytes, hash(bytes, seed), slot)
     }
 
     /// Whether the keys lie as this rule has them.

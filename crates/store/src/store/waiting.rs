@@ -297,7 +297,7 @@ mod tests {
     use super::*;
     use crate::store::{Kind, Shard, WaiterId, Wanted};
 
-    const K: Key<'_> = Key { bytes: b"k", hash: 7, slot: 0 };
+    const K: Key<'_> = Key::hashed(b"k", 7, 0);
     /// A key with the same hash.
     const L: Key<'_> = Key { bytes: b"l", ..K };
 

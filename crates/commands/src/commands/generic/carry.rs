@@ -99,7 +99,7 @@ fn parse<'a>(
     let parsed = Parser::new().parse(record, spans, &Limits::BETWEEN_NODES);
     let Ok(Parsed::Command { .. }) = parsed else { return Err(broken()) };
     let args = Args::new(record, spans);
-    Ok((commands::resolve_effect(args, None)?, args))
+    Ok((commands::resolve_effect(args)?, args))
 }
 
 #[cfg(test)]

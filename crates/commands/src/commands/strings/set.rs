@@ -160,7 +160,7 @@ fn set_for(
     command: &'static str,
 ) -> Result<Done, CommandError> {
     let deadline = expiry.positive_deadline(args.at(2), cx.db.now, command)?;
-    set_until(&mut cx.db.edit(cx.keys[0]), args.at(3), deadline);
+    set_until(&mut cx.db.edit(cx.keys[0]).may_keep(args.memory()), args.at(3), deadline);
     cx.out.ok();
     Ok(Done::Logged)
 }

@@ -230,7 +230,7 @@ impl<'a> Transaction<'a> {
             if words.is_empty() {
                 return None;
             }
-            let command = resolve_effect(words, calls.last().map(|call| call.command)).ok()?;
+            let command = resolve_effect(words).ok()?;
             calls.push(Call { command, args: words, db });
             at += 2 + words.len();
         }

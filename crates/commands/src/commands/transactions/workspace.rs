@@ -92,7 +92,7 @@ pub fn each_effect(
     records: &[u8],
     mut visit: impl FnMut(&Call<'_>) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
-    let (mut spans, mut recent) = (Vec::new(), None);
+    let mut spans = Vec::new();
     for (db, record) in log::records(records) {
         spans.clear();
         let parsed = Parser::new().parse(record, &mut spans, &ParserLimits::BETWEEN_NODES);
@@ -100,8 +100,7 @@ pub fn each_effect(
             return Err(MALFORMED);
         }
         let args = Args::new(record, &spans);
-        let command = resolve_effect(args, recent)?;
-        recent = Some(command);
+        let command = resolve_effect(args)?;
         visit(&Call { command, args, db })?;
     }
     Ok(())

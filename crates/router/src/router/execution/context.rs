@@ -49,7 +49,7 @@ impl Router {
 }
 
 /// [`Router::access`] for a caller that has borrowed the router's fields.
-#[inline]
+#[inline(always)]
 pub(super) fn access(node: &Node, settings: &Settings, now: Now, rng: &mut Dice, silent: bool) -> Access {
     let access = memory::access(&node.store, settings, now.wall);
     Access { dice: if access.lfu { rng.roll() as u32 } else { 0 }, silent, ..access }

@@ -70,7 +70,7 @@ pub(super) use self::{
 };
 use self::{changes::Unannounced, client::CurrentClient, eviction::Evicting};
 pub use self::{
-    single_key::Single,
+    single_key::{Ran, Single},
     trace::{Trace, TraceLevel},
 };
 use super::LogPositions;

@@ -91,7 +91,7 @@ impl Router {
     }
 
     /// Whether this node, a key class or the node of a replica is short of memory, so that writes need a check.
-    #[inline]
+    #[inline(always)]
     pub(in crate::router) fn is_under_pressure(&self) -> bool {
         let (memory, store) = (&self.node.memory, &self.node.store);
         let limit = memory.limit(&self.settings);

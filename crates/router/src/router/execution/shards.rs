@@ -6,6 +6,7 @@ use ringfort_cluster::{Offset, ShardId};
 use smallvec::SmallVec;
 
 use crate::{
+    commands::wait::WritePosition,
     env::Now,
     node::Node,
     router::{LogPositions, Request, USUAL_SHARDS},
@@ -105,6 +106,19 @@ pub(in crate::router) fn settle(
     written: &mut LogPositions,
     waiters: &mut impl ChangedKeys,
 ) -> bool {
+    let (position, logged) = settle_one(node, shard, before, waiters);
+    written.extend(position);
+    logged
+}
+
+/// Like [`settle`], but returns the position.
+#[inline(always)]
+pub(super) fn settle_one(
+    node: &Node,
+    shard: &mut Shard,
+    before: Offset,
+    waiters: &mut impl ChangedKeys,
+) -> (Option<WritePosition>, bool) {
     let id = shard.core.id;
     if shard.core.has_changed() {
         waiters.add_changed(id, shard.core.take_changed());
@@ -114,13 +128,11 @@ pub(in crate::router) fn settle(
     if end != before {
         debug_assert!(end > before, "a log only grows under a command");
         debug_assert!(shard.core.role == Role::Primary, "only a primary logs the effects of commands");
-        written.push((shard.core.id, shard.core.epoch, end));
+
         if shard.core.log.is_kept() {
             node.store.grown.add(shard.core.id);
             logged = true;
         }
-    } else if let Some(offset) = observed {
-        written.push((shard.core.id, shard.core.epoch, offset));
     }
     if shard.core.expired > 0 {
         node.stats.expired.add(std::mem::take(&mut shard.core.expired).into());
@@ -129,7 +141,8 @@ pub(in crate::router) fn settle(
         node.stats.expired_fields.add(std::mem::take(&mut shard.core.expired_fields).into());
     }
     node.store.settle(shard);
-    logged
+    let offset = if end == before { observed } else { Some(end) };
+    (offset.map(|offset| (id, shard.core.epoch, offset)), logged)
 }
 
 /// Whether a locked shard refuses one of `keys` for now. If the command needs `all` keys of the shards, a transaction that

@@ -4,14 +4,16 @@ use ringfort_protocol::Args;
 
 use super::{
     context::{access, run_bounded},
-    shards::{Before, settle},
+    shards::{Before, settle_one},
 };
 use crate::{
-    commands::{Command, Cx, Flags, Handler, Reply, dispatch, events::take_changes, nearby},
+    commands::{
+        Command, Cx, Flags, Handler, Reply, dispatch, events::take_changes, nearby, wait::WritePosition,
+    },
     env::Now,
     node::Node,
     router::{LogPositions, Router},
-    store::{Db, Key, Locked, Shard},
+    store::{Core, Db, Key, Locked, Shard},
 };
 
 /// A data command with one key.
@@ -39,6 +41,21 @@ impl Single<'_> {
     }
 }
 
+/// The outcome of a [`Single`] that has run.
+#[derive(Clone, Copy, Debug)]
+pub struct Ran {
+    /// The end of its writes in the log, or the unreplicated write that it has read.
+    pub written: Option<WritePosition>,
+}
+
+impl Ran {
+    /// [`Ran::written`] as a list.
+    #[inline]
+    pub fn positions(self) -> LogPositions {
+        self.written.map_or_else(LogPositions::new, |position| LogPositions::from_buf([position]))
+    }
+}
+
 impl Router {
     /// Runs a command on its key. Returns `None` if `serves`, a key lock, a read lease or fencing forbids that under the shard's lock.
     /// `on_notices` is called only if the command may have left notices, so that other commands need not check.
@@ -49,14 +66,15 @@ impl Router {
         serves: impl FnOnce(&Node, Now, &mut Shard) -> bool,
         on_notices: impl FnOnce(&mut Self),
         out: &mut Reply,
-    ) -> Option<LogPositions> {
-        let Single { command, handler, args, key, db, silent } = *single;
+    ) -> Option<Ran> {
+        let Single { command, handler, ref args, ref key, db, silent } = *single;
+        let keys = std::slice::from_ref(key);
         let Self { node, settings, now, outbox, meter, waiters, fence, rng, .. } = self;
         let mut guard = node.store.lock_keys(node.store.shard_of(key.slot));
-        if !serves(node, *now, &mut guard) || guard.core.refuses(key) || fence.stops(node, command) {
-            return None;
-        }
-        if command.flags.has(Flags::WRITE) && !guard.core.recall_only_key(key.hash, now.instant()) {
+        if !serves(node, *now, &mut guard)
+            || fence.stops(node, command)
+            || guard.core.restricts_keys() && !admits(&mut guard.core, single, *now)
+        {
             return None;
         }
         let before = Before::of(&guard);
@@ -66,28 +84,38 @@ impl Router {
         let random = rng.roll();
         let db =
             Db::new(Locked::new(&mut locked, slots), db, now.wall, access(node, settings, *now, rng, silent));
-        let mut cx = Cx { db, keys: &[key], out, random, limits: &settings.limits, waited: false };
+        let mut cx = Cx { db, keys, out, random, limits: &settings.limits, waited: false };
         if node.store.acks.is_sync() {
-            cx.db.remove_expired(&[key]);
-            cx.db.observe(Some(&[key]));
+            cx.db.remove_expired(keys);
+            cx.db.observe(Some(keys));
         }
         if command.flags.has(Flags::FAST) || command.flags.has(Flags::WRITE) {
-            dispatch::run(handler, &mut cx, args);
+            dispatch::run(handler, &mut cx, *args);
         } else {
-            run_bounded(node, command, handler, &mut cx, args);
+            run_bounded(node, command, handler, &mut cx, *args);
         }
         meter.lookups.add(cx.db.lookups());
         guard.core.log.end_group();
-        let mut written = LogPositions::new();
+        let mut ran = Ran { written: None };
         if before.needs_settling(&mut guard) {
-            outbox.note_logged(settle(node, &mut guard, before.log_end(), &mut written, waiters));
+            let (written, has_logged) = settle_one(node, &mut guard, before.log_end(), waiters);
+            ran.written = written;
+            outbox.note_logged(has_logged);
             if !guard.core.touched.get_mut().is_empty() {
                 let changes = take_changes(&mut guard);
                 drop(guard);
-                self.publish_changes(Some((command, args)), &changes);
+                self.publish_changes(Some((command, *args)), &changes);
                 on_notices(self);
+                return Some(ran);
             }
         }
-        Some(written)
+        Some(ran)
     }
+}
+
+/// Whether key locks, the slot rule and read leases let a command run.
+#[inline(never)]
+fn admits(core: &mut Core, single: &Single<'_>, now: Now) -> bool {
+    !core.refuses(single.key)
+        && (!single.command.flags.has(Flags::WRITE) || core.recall_only_key(single.key.hash, now.instant()))
 }

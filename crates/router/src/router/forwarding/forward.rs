@@ -100,7 +100,13 @@ impl Router {
                 if self.links[peer].has_peer_left() {
                     self.close_departed_links();
                 }
-                Some(ForwardedReply { conn: request.conn, reply_slot: request.reply_slot, bytes, written })
+                Some(ForwardedReply {
+                    conn: request.conn,
+                    reply_slot: request.reply_slot,
+                    bytes,
+                    memory: None,
+                    written,
+                })
             }
             (_, answer) => {
                 self.handle_other_reply(peer, frame::PeerReply { id: reply.id, answer });

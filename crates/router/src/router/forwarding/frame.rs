@@ -4,12 +4,14 @@
 //! bytes that the client will read, and the log positions of the writes, for `WAIT`. All numbers are little endian, and
 //! every frame begins with the length of its body. Nodes of the previous release read these frames, so the layout is fixed.
 
+use bytes::Bytes;
 use ringfort_cluster::{Epoch, Offset, ShardId, Version};
-use ringfort_protocol::{Args, Limits, Parsed, Parser, Resp, Span, encode_command};
+use ringfort_protocol::{Args, Limits, Parsed, Parser, Resp, Span, encode_command, reply as resp};
 
+use super::FrameQueue;
 use crate::{
     acl::UserId,
-    commands::reply::FLAT_LIMIT,
+    commands::{Reply, reply::FLAT_LIMIT},
     router::{LogPositions, TraceLevel},
     runtime::outgoing,
 };
@@ -22,6 +24,9 @@ pub const CONTENT_LIMIT: usize = FLAT_LIMIT;
 
 /// Bytes above which a frame or a command counts as large.
 pub(super) const LARGE_BYTES: usize = 16 << 10;
+
+/// A frame above this many bytes is *long*: it is read into a buffer of its own, which its value can keep.
+const LONG_BYTES: usize = 48 << 10;
 
 // The flags in the header of a request.
 const SILENT: u8 = 1;
@@ -116,7 +121,7 @@ pub enum Answer<'a> {
 }
 
 /// Appends a request.
-#[inline]
+#[inline(always)]
 pub fn put_request(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
     put_frame(out, |out| {
         put_request_header(out, request);
@@ -125,12 +130,23 @@ pub fn put_request(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
 }
 
 /// Appends a request with the command `args`. Ignores [`PeerRequest::command`].
-pub fn put_request_for(out: &mut Vec<u8>, request: &PeerRequest<'_>, args: Args<'_>) {
-    put_frame(out, |out| {
-        put_request_header(out, request);
-        match args.encoding() {
-            Some(command) => out.extend_from_slice(command),
-            None => encode_command(out, args.iter()),
+pub fn put_request_for(out: &mut FrameQueue, request: &PeerRequest<'_>, args: Args<'_>) {
+    put_frame_with_shared(out, |out| {
+        put_request_header(out.tail(), request);
+        if let Some(command) = args.encoding() {
+            return out.tail().extend_from_slice(command);
+        }
+        resp::array(out.tail(), args.len());
+        for arg in args.iter() {
+            resp::bulk_head(out.tail(), arg.len());
+            match args
+                .memory()
+                .filter(|memory| arg.len() > LARGE_BYTES && memory.as_ptr_range().contains(&arg.as_ptr()))
+            {
+                Some(memory) => out.push_shared(memory.slice_ref(arg)),
+                None => out.tail().extend_from_slice(arg),
+            }
+            out.tail().extend_from_slice(b"\r\n");
         }
     });
 }
@@ -157,10 +173,8 @@ pub(super) fn put_internal(out: &mut Vec<u8>, id: u32, version: Version, resp: R
     put_request(out, &request);
 }
 
-#[inline]
+#[inline(always)]
 fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
-    out.extend_from_slice(&request.id.to_le_bytes());
-    out.extend_from_slice(&request.version.0.to_le_bytes());
     let resp = if request.resp == Resp::V3 { 3 } else { 2 };
     let waits = u8::from(request.waits.is_some()) * WAITS + u8::from(request.waited) * WAITED;
     let has_user = request.user != UserId::NODE;
@@ -172,7 +186,11 @@ fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
         TraceLevel::Reads => TRACE_READS,
         TraceLevel::All => TRACE_ALL,
     };
-    out.extend_from_slice(&[request.db, resp, bits + trace + u8::from(has_user) * HAS_USER]);
+    let mut fixed = [0; 15];
+    fixed[..4].copy_from_slice(&request.id.to_le_bytes());
+    fixed[4..12].copy_from_slice(&request.version.0.to_le_bytes());
+    fixed[12..].copy_from_slice(&[request.db, resp, bits + trace + u8::from(has_user) * HAS_USER]);
+    out.extend_from_slice(&fixed);
     request.waits.inspect(|age| out.extend_from_slice(&age.to_le_bytes()));
     if has_user {
         out.extend_from_slice(&request.user.0.to_le_bytes());
@@ -184,7 +202,7 @@ fn put_request_header(out: &mut Vec<u8>, request: &PeerRequest<'_>) {
 }
 
 /// Appends a frame whose body `put` writes.
-#[inline]
+#[inline(always)]
 fn put_frame(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -193,8 +211,18 @@ fn put_frame(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }
 
-/// Parses the body of a request frame; `None` if it is malformed.
+/// Like [`put_frame`], for a body that may have shared values.
 #[inline]
+fn put_frame_with_shared(out: &mut FrameQueue, put: impl FnOnce(&mut FrameQueue)) {
+    let (start, before) = (out.tail().len(), out.len());
+    out.tail().extend_from_slice(&[0; 4]);
+    put(out);
+    let len = (out.len() - before - 4) as u32;
+    out.tail()[start..start + 4].copy_from_slice(&len.to_le_bytes());
+}
+
+/// Parses the body of a request frame; `None` if it is malformed.
+#[inline(always)]
 pub fn request(body: &[u8]) -> Option<PeerRequest<'_>> {
     let (id, rest) = body.split_first_chunk()?;
     let (version, rest) = rest.split_first_chunk()?;
@@ -248,9 +276,23 @@ const TOO_LONG: &[u8] =
     b"-ERR the reply is too long to be sent from node to node; ask the node that owns the key\r\n";
 
 /// Appends a reply frame.
-#[inline]
+#[inline(always)]
 pub fn put_reply(out: &mut Vec<u8>, reply: &PeerReply<'_>) {
     put_frame(out, |out| put_reply_body(out, reply));
+}
+
+/// Appends a reply of at most [`CONTENT_LIMIT`] bytes without copying its large values.
+pub(super) fn put_shared_reply(out: &mut FrameQueue, id: u32, written: LogPositions, reply: &Reply) {
+    put_frame_with_shared(out, |out| {
+        put_reply_body(out.tail(), &PeerReply { id, answer: Answer::Reply { written, bytes: &[] } });
+        let mut copied = 0;
+        for (at, value) in &reply.shared {
+            out.tail().extend_from_slice(&reply.bytes[copied..*at]);
+            out.push_shared(value.clone());
+            copied = *at;
+        }
+        out.tail().extend_from_slice(&reply.bytes[copied..]);
+    });
 }
 
 /// Appends a reply frame without log positions, whose bytes `put` writes.
@@ -262,7 +304,7 @@ pub(super) fn put_reply_with(out: &mut Vec<u8>, id: u32, put: impl FnOnce(&mut V
     });
 }
 
-#[inline]
+#[inline(always)]
 fn put_reply_body(out: &mut Vec<u8>, reply: &PeerReply<'_>) {
     let id = if matches!(reply.answer, Answer::Waits { .. }) { WAITING } else { reply.id };
     out.extend_from_slice(&id.to_le_bytes());
@@ -302,7 +344,7 @@ impl PeerReply<'_> {
 }
 
 /// Parses the body of a reply frame; `None` if it is malformed.
-#[inline]
+#[inline(always)]
 pub fn reply(body: &[u8]) -> Option<PeerReply<'_>> {
     let (id, rest) = body.split_first_chunk()?;
     let id = u32::from_le_bytes(*id);
@@ -344,6 +386,18 @@ pub fn split(input: &[u8]) -> Result<Option<(&[u8], usize)>, FrameTooLong> {
 /// Whether `input` begins with a large frame, which may be incomplete.
 pub fn is_large(input: &[u8]) -> bool {
     input.first_chunk().is_some_and(|head| u32::from_le_bytes(*head) as usize > LARGE_BYTES)
+}
+
+/// The total length of the frame with which `input` begins, if that is [long](LONG_BYTES). It may be incomplete.
+pub fn long_len(input: &[u8]) -> Option<usize> {
+    let len = u32::from_le_bytes(*input.first_chunk()?) as usize;
+    (LONG_BYTES + 1..=FRAME_LIMIT).contains(&len).then_some(4 + len)
+}
+
+/// Takes the buffer of `input`, if one long frame fills it.
+pub fn take_long(input: &mut Vec<u8>) -> Option<Bytes> {
+    (input.len() == input.capacity() && long_len(input) == Some(input.len()))
+        .then(|| std::mem::take(input).into())
 }
 
 /// Passes the body of each complete frame to `take`, and removes the frame from `input`. Stops and returns `false` at a

@@ -59,7 +59,7 @@ impl Router {
     pub fn send_on_link(
         &mut self,
         peer: PeerIndex,
-        mut write: impl FnMut(&[u8]) -> io::Result<usize>,
+        mut write: impl FnMut(&[io::IoSlice<'_>]) -> io::Result<usize>,
     ) -> Option<io::Error> {
         loop {
             let error = self.links[peer].send(&mut write);

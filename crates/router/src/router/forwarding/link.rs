@@ -7,6 +7,7 @@ use ringfort_cluster::{Member, NodeId, Topology, Version, lease::BootTime};
 use ringfort_protocol::{Args, Resp};
 
 use super::{
+    FrameQueue,
     control::{self, Control, LinkId},
     doubt::Broken,
     fair_queue::FairQueue,
@@ -16,7 +17,6 @@ use super::{
     parts::PartialReply,
     run::{Run, RunRequest},
 };
-use crate::runtime::outgoing::Outgoing;
 
 /// Unsent bytes for one peer above which requests are refused. Large requests of clients do not count.
 const QUEUE_LIMIT: usize = 256 << 20;
@@ -85,7 +85,7 @@ pub struct PeerLink {
     /// The number of requests that the peer has not answered.
     unanswered: usize,
     /// The send queue.
-    out: Outgoing,
+    out: FrameQueue,
     /// The position in the stream where the last large request of a client ends.
     large_end: u64,
     /// The requests that wait for room in the send queue.
@@ -124,7 +124,7 @@ impl PeerLink {
             member,
             state: LinkState::Down,
             unanswered: 0,
-            out: Outgoing::default(),
+            out: FrameQueue::default(),
             large_end: 0,
             partial: Vec::new(),
             parked: FairQueue::default(),
@@ -271,8 +271,15 @@ impl PeerLink {
 
     /// The send queue.
     #[cfg(any(test, feature = "testing"))]
-    pub fn out_mut(&mut self) -> &mut Outgoing {
+    pub fn out_mut(&mut self) -> &mut FrameQueue {
         &mut self.out
+    }
+
+    /// Returns the queued bytes, which count as sent.
+    #[cfg(test)]
+    pub(in crate::router) fn take_unsent(&mut self) -> Vec<u8> {
+        self.sent += self.out.len() as u64;
+        self.out.take_all()
     }
 
     /// Overrides the known incarnation of the peer.
@@ -378,7 +385,7 @@ impl PeerLink {
     pub(super) fn put_request(&mut self, header: &frame::PeerRequest<'_>, args: Args<'_>) -> u64 {
         assert!(self.is_connected(), "a request is put on a link that is down");
         let at = self.end();
-        frame::put_request_for(self.out.tail(), header, args);
+        frame::put_request_for(&mut self.out, header, args);
         at
     }
 
@@ -415,7 +422,7 @@ impl PeerLink {
     /// Writes as many bytes as the socket accepts. If it fails, marks the link to be closed and returns the error.
     pub(in crate::router) fn send(
         &mut self,
-        write: impl FnMut(&[u8]) -> io::Result<usize>,
+        write: impl FnMut(&[io::IoSlice<'_>]) -> io::Result<usize>,
     ) -> Option<io::Error> {
         let before = self.out.len();
         let error = self.out.send(write).err();

@@ -18,6 +18,7 @@
 //! | file | side | contents |
 //! | --- | --- | --- |
 //! | [`frame`] | both | the wire format of requests and replies |
+//! | [`frame_queue`] | both | the send queue, which shares large values |
 //! | [`control`] | both | the wire format of messages about a link |
 //! | [`links`] | caller | [`Links`]: all links of an event loop |
 //! | [`link`](mod@link) | caller | [`PeerLink`]: the state and the send queue of one link |
@@ -45,6 +46,7 @@ mod fair_queue;
 mod flush;
 mod forward;
 pub mod frame;
+mod frame_queue;
 mod inbound;
 mod journal;
 mod large;
@@ -65,6 +67,7 @@ pub(super) use self::{callers::Callers, doubt::Doubt, journal::Journals, permit:
 pub use self::{
     control::reports_stalled,
     flush::{Flush, Publisher},
+    frame_queue::FrameQueue,
     link::PeerLink,
     links::Links,
     splice::ForwardedReply,

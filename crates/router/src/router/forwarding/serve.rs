@@ -12,8 +12,11 @@ use super::{
     parts::len_of,
 };
 use crate::{
-    commands::{self, Command, CommandError, Flags, Run},
-    router::{ConnKey, Executed, LogPositions, Place, ReplyTo, Request, Router, Seen, routing::END},
+    commands::{self, Command, CommandError, Flags, Reply, Run},
+    router::{
+        Batch, Checks, ConnKey, Executed, FrameQueue, LogPositions, Place, Ran, ReplyTo, Request, Router,
+        Single, routing::END,
+    },
     runtime::outgoing,
     store::{DATABASES, Key},
     telemetry::commandlog::{Kind, kept},
@@ -30,82 +33,116 @@ impl Router {
     ///
     /// Replies are appended to `out`, or follow from [`Router::poll_output`]. Complete frames remain in `input` if the
     /// replies have reached [`SERVED_LIMIT`]. Returns `false` at a malformed frame.
-    pub fn handle_peer_requests(&mut self, conn: ConnKey, input: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
-        let mut batch = self.take_batch();
-        let (mut used, full) = (0, out.len() + SERVED_LIMIT);
+    pub fn handle_peer_requests(&mut self, conn: ConnKey, input: &mut Vec<u8>, out: &mut FrameQueue) -> bool {
+        let (mut batch, memory) = (self.take_batch(), frame::take_long(input));
+        let mut reply = Reply { bytes: self.callers.take_buffer(), ..Reply::default() };
+        let (mut rest, full) = (memory.as_deref().unwrap_or(input), out.len() + SERVED_LIMIT);
+        let mut checks = Checks::NONE;
         self.fence.replace_permit(self.callers.permit(conn));
-        self.callers.begin_frames(conn, out);
+        self.callers.begin_frames(conn, out.tail());
         let is_valid = loop {
-            if out.len() >= full {
-                break true;
-            }
-            let rest = &input[used..];
+            let Ok(next) = frame::split(rest) else { break false };
+            let Some((body, len)) = next.filter(|_| out.len() < full) else { break true };
+            let Some(request) = frame::request(body) else { break false };
             if batch.is_over() {
                 self.look_ahead_at_frames(&mut batch, rest);
+                checks = self.checks();
             }
-            let Ok(next) = frame::split(rest) else { break false };
-            let Some((body, len)) = next else { break true };
-            let Some(request) = frame::request(body) else { break false };
-            let (seen, start) = (batch.next(request.command), out.len());
-            let command = seen.as_ref().and_then(|seen| seen.command);
-            match seen {
-                Some(seen)
-                    if request.version >= self.routes.slot_rule_since()
-                        && self.serve_fast(conn, &request, &seen, out) => {}
-                Some(seen) => self.serve_args(conn, &request, seen.args, out),
-                None => self.serve_unparsed(conn, &request, out),
+            let (start, before) = (out.tail().len(), out.len());
+            let mut single = batch.peek_single(request.command, request.db, request.silent);
+            if let Some((single, _)) = &mut single {
+                single.args = single.args.in_memory(memory.as_ref());
             }
-            if out.len() - start > KEPT_READ_BYTES && command.is_some_and(|command| !command.may_write()) {
-                self.callers.omit_reply(conn, request.id, out, start);
+            let command = match &single {
+                Some((single, _)) if self.serve_fast(conn, &request, single, checks, &mut reply, out) => {
+                    let command = single.command;
+                    batch.skip();
+                    Some(command)
+                }
+                _ => self.serve_general(conn, body, &mut batch, out.tail()),
+            };
+            if out.len() - before > KEPT_READ_BYTES && command.is_some_and(|command| !command.may_write()) {
+                self.callers.omit_reply(conn, request.id, out.tail(), start);
             }
-            used += len;
+            rest = &rest[len..];
         };
         self.fence.replace_permit(None);
-        self.callers.end_frames(conn, out);
+        self.callers.end_frames(conn, out.tail());
+        self.callers.return_buffer(reply.bytes);
         self.return_batch(batch);
+        self.end_input();
+        let used = input.len().saturating_sub(rest.len());
         outgoing::take_off(input, used);
         is_valid
     }
 
     /// The fast path: runs a data command with one key, if this node serves the key and the command need not wait.
-    /// Returns whether it ran.
+    /// Returns whether it ran. `reply` is an empty buffer before and after.
+    #[inline(always)]
     fn serve_fast(
         &mut self,
         conn: ConnKey,
         request: &frame::PeerRequest<'_>,
-        seen: &Seen<'_>,
-        out: &mut Vec<u8>,
+        single: &Single<'_>,
+        checks: Checks,
+        reply: &mut Reply,
+        out: &mut FrameQueue,
     ) -> bool {
-        if request.db >= DATABASES || !self.node.lease.holds(self.now.boot) {
+        if request.db >= DATABASES
+            || request.version < self.routes.slot_rule_since()
+            || !self.node.lease.holds(self.now.boot)
+        {
             return false;
         }
-        let bytes = self.callers.take_buffer();
-        let mut reply = commands::Reply { bytes, ..commands::Reply::new(request.resp) };
-        let written = self.execute_short(conn, seen, request.db, request.silent, &mut reply).or_else(|| {
-            let (written, read) = request.for_replica.zip(seen.single(request.db, request.silent))?;
-            (read.reads_value() && self.read_replica(conn, &read, written, &mut reply))
-                .then(LogPositions::new)
-        });
-        let was_run = written.is_some();
-        if let Some(written) = written {
-            self.meter.served_for_peers += 1;
-            if let Some(need) = seen.command.and_then(|command| self.need_of(command, &written, false)) {
-                reply.flatten();
-                self.hold_reply(ReplyTo::Peer { conn, id: request.id }, reply.bytes.clone(), written, need);
-            } else if seen.command.is_some_and(|command| self.needs_parts(conn, command, len_of(&reply))) {
-                let reply = mem::take(&mut reply);
-                out.extend(self.callers.reply_in_parts(conn, request.id, written, reply).to_frame());
-            } else {
-                reply.flatten();
-                let answer = frame::Answer::Reply { written, bytes: &reply.bytes };
-                frame::put_reply(out, &frame::PeerReply { id: request.id, answer });
+        reply.resp = request.resp;
+        let ran = match (self.execute_short(conn, single, checks, reply), request.for_replica) {
+            (Some(ran), _) => ran,
+            (None, Some(written))
+                if single.reads_value() && self.read_replica(conn, single, written, reply) =>
+            {
+                Ran { written: None }
             }
-            if let (Some(nanos), Some(command)) = (self.lap(), seen.command) {
-                self.note_served(conn, command, kept(seen.args), nanos);
-            }
+            (None, _) => return false,
+        };
+        self.meter.served_for_peers += 1;
+        if checks.has(Checks::GATE) || !reply.shared.is_empty() || reply.bytes.len() > frame::LARGE_BYTES {
+            self.put_or_hold_reply(conn, request.id, single.command, ran.positions(), reply, out);
+        } else {
+            let answer = frame::Answer::Reply { written: ran.positions(), bytes: &reply.bytes };
+            frame::put_reply(out.tail(), &frame::PeerReply { id: request.id, answer });
         }
-        self.callers.return_buffer(reply.bytes);
-        was_run
+        reply.bytes.clear();
+        if let Some(nanos) = self.lap() {
+            self.note_served(conn, single.command, kept(single.args), nanos);
+        }
+        true
+    }
+
+    /// Handles a reply of the fast path that is large or may have to wait.
+    #[inline(never)]
+    fn put_or_hold_reply(
+        &mut self,
+        conn: ConnKey,
+        id: u32,
+        command: &Command,
+        written: LogPositions,
+        reply: &mut Reply,
+        out: &mut FrameQueue,
+    ) {
+        if let Some(need) = self.need_of(command, &written, false) {
+            reply.flatten();
+            self.hold_reply(ReplyTo::Peer { conn, id }, reply.bytes.clone(), written, need);
+        } else if self.needs_parts(conn, command, len_of(reply)) {
+            out.tail().extend(self.callers.reply_in_parts(conn, id, written, mem::take(reply)).to_frame());
+        } else if !command.may_write() && (KEPT_READ_BYTES..=frame::CONTENT_LIMIT).contains(&len_of(reply)) {
+            // The journal omits this reply, so it need not be in one piece.
+            frame::put_shared_reply(out, id, written, reply);
+            reply.shared.clear();
+        } else {
+            reply.flatten();
+            let answer = frame::Answer::Reply { written, bytes: &reply.bytes };
+            frame::put_reply(out.tail(), &frame::PeerReply { id, answer });
+        }
     }
 
     /// Whether a peer has routed a request by an outdated slot rule, under which one of its keys had another slot. All
@@ -117,8 +154,20 @@ impl Router {
         }
     }
 
-    /// Parses and runs a request that is not part of a batch.
-    fn serve_unparsed(&mut self, conn: ConnKey, request: &frame::PeerRequest<'_>, out: &mut Vec<u8>) {
+    /// Runs the request in the `body` of a frame on the general path. Returns its command, if `batch` has found that.
+    #[inline(never)]
+    fn serve_general(
+        &mut self,
+        conn: ConnKey,
+        body: &[u8],
+        batch: &mut Batch,
+        out: &mut Vec<u8>,
+    ) -> Option<&'static Command> {
+        let request = &frame::request(body)?;
+        if let Some(seen) = batch.next(request.command) {
+            self.serve_args(conn, request, seen.args, out);
+            return seen.command;
+        }
         match frame::parse_command(request.command, &mut Vec::new()) {
             Some(args) => self.serve_args(conn, request, args, out),
             None => {
@@ -126,6 +175,7 @@ impl Router {
                 self.fail(reply_to, &CommandError::other("ERR a peer sent a malformed command"));
             }
         }
+        None
     }
 
     /// The general path: handles an internal message, runs a command, or adds it to the pending requests.
@@ -184,7 +234,7 @@ impl Router {
         match place {
             Place::Peer(_) | Place::Several if !is_caller_ahead => return self.answer_not_primary(reply_to),
             Place::Here => {
-                let mut reply = commands::Reply::new(resp);
+                let mut reply = Reply::new(resp);
                 match self.execute(&view, &keys, None, &mut reply) {
                     Executed::Done(written) => {
                         if matches!(command.run, Run::Script(_)) {

@@ -4,7 +4,7 @@
 //! A request of a run keeps its place in the order of its connection like any other. It is *split off* into the pending
 //! table, and handled as if it had been there from the start, when:
 //!
-//! - the peer returns it, or its reply is large;
+//! - the peer returns it, or its reply belongs in the command log or comes in parts;
 //! - the link breaks, or the peer stops;
 //! - the slot rule changes, or the topology of a cluster that has had a slot rule;
 //! - this node is cut off;
@@ -14,11 +14,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringfort_cluster::{Epoch, Offset};
 
 use super::{frame, run::RunRequest};
 use crate::{
-    commands::{self, reply::SHARE_FROM},
+    commands,
     router::{
         Completion, ConnKey, LogPositions, OwnedRequest, PeerIndex, ReplySlot, Request, Router, TraceLevel,
         routing::Route,
@@ -39,6 +40,8 @@ pub struct ForwardedReply<'a> {
     pub reply_slot: ReplySlot,
     /// The reply in RESP.
     pub bytes: &'a [u8],
+    /// The buffer that contains `bytes`, if the session may keep it.
+    pub memory: Option<&'a Bytes>,
     /// The log positions of the request's writes.
     pub written: LogPositions,
 }
@@ -110,7 +113,7 @@ impl Router {
     /// Removes the request with this id from the run of a link, if a reply of `len` bytes needs no further handling.
     #[inline]
     pub(super) fn finish_in_run(&mut self, peer: PeerIndex, id: u32, len: usize) -> Option<RunRequest> {
-        if len >= SHARE_FROM || self.settings.stands_out(Kind::LargeReply, len as u64) {
+        if self.settings.stands_out(Kind::LargeReply, len as u64) {
             return None;
         }
         self.leave_run(peer, id)

@@ -48,7 +48,7 @@ impl Router {
     }
 
     #[inline]
-    fn may_lack_quorum(&self) -> bool {
+    pub(in crate::router) fn may_lack_quorum(&self) -> bool {
         self.node.store.acks.min_replicas() > 0 || self.node.store.journal.is_restricted()
     }
 

@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 
 use crate::{
     commands::{self, Command, Flags, Handler, Run},
-    router::{Router, forwarding::frame},
-    store::{DATABASES, Intent, Key, Probe, Store},
+    router::{Router, Single, forwarding::frame},
+    store::{DATABASES, IndexHint, Intent, Key, Probe, Store},
 };
 
 /// The most commands in a batch. Their data should fit into the L1 cache.
@@ -30,8 +30,6 @@ pub struct Seen<'a> {
     pub command: Option<&'static Command>,
     /// Its key, if it has exactly one and that can be found without further parsing.
     pub key: Option<Key<'a>>,
-    /// Its handler, if it is a plain data command on that key.
-    pub handler: Option<Handler>,
 }
 
 /// Commands of one connection that are parsed and have not run yet.
@@ -60,17 +58,38 @@ struct Entry {
     len: usize,
     /// The start and the end of its arguments in [`Batch::spans`].
     spans: (usize, usize),
-    command: Option<&'static Command>,
-    key: Option<KeyArg>,
-    handler: Option<Handler>,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    /// A data command with one key.
+    Single(&'static Command, KeyArg, Handler),
+    /// Another command with one key.
+    Keyed(&'static Command, KeyArg),
+    Other(Option<&'static Command>),
 }
 
 /// The argument that is the key of an [`Entry`].
 #[derive(Clone, Copy, Debug)]
 struct KeyArg {
-    index: usize,
+    span: Span,
     hash: u32,
     slot: u16,
+    hint: IndexHint,
+}
+
+impl KeyArg {
+    #[inline(always)]
+    fn new(span: Span, input: &[u8], store: &Store) -> Self {
+        let Key { hash, slot, hint, .. } = store.key(span.of(input));
+        Self { span, hash, slot, hint }
+    }
+
+    #[inline(always)]
+    fn of(self, input: &[u8]) -> Key<'_> {
+        Key { bytes: self.span.of(input), hash: self.hash, slot: self.slot, hint: self.hint }
+    }
 }
 
 impl Batch {
@@ -89,11 +108,30 @@ impl Batch {
     /// Takes the next command. `input` must start with that command.
     #[inline]
     pub fn next<'a>(&'a mut self, input: &'a [u8]) -> Option<Seen<'a>> {
-        let Entry { len, spans: (from, to), command, key, handler } = *self.entries.get(self.taken)?;
+        let Entry { len, spans: (from, to), kind } = *self.entries.get(self.taken)?;
         self.taken += 1;
         let args = Args::encoded(&input[..len], &self.spans[from..to]);
-        let key = key.map(|KeyArg { index, hash, slot }| Key { bytes: args.at(index), hash, slot });
-        Some(Seen { args, len, command, key, handler })
+        let (command, key) = match kind {
+            Kind::Single(command, key, _) | Kind::Keyed(command, key) => (Some(command), Some(key.of(input))),
+            Kind::Other(command) => (command, None),
+        };
+        Some(Seen { args, len, command, key })
+    }
+
+    /// The next command in database `db` and its length, if it is a data command with one key. `input` must start with that
+    /// command. It stays in the batch until [`Batch::skip`].
+    #[inline(always)]
+    pub fn peek_single<'a>(&'a self, input: &'a [u8], db: u8, silent: bool) -> Option<(Single<'a>, usize)> {
+        let entry = self.entries.get(self.taken)?;
+        let Kind::Single(command, key, handler) = entry.kind else { return None };
+        let args = Args::encoded(&input[..entry.len], &self.spans[entry.spans.0..entry.spans.1]);
+        Some((Single { command, handler, args, key: key.of(input), db, silent }, entry.len))
+    }
+
+    /// Takes the next command without returning it.
+    #[inline]
+    pub fn skip(&mut self) {
+        self.taken += 1;
     }
 
     /// Drops all commands, including those that were not taken.
@@ -106,14 +144,14 @@ impl Batch {
 
     /// Fills the batch from the input of a client. See [`Router::look_ahead`].
     #[inline]
-    fn fill(&mut self, input: &[u8], limits: &Limits, mut recent: Option<&'static Command>, store: &Store) {
+    fn fill(&mut self, input: &[u8], limits: &Limits, store: &Store) {
         self.clear();
         let mut rest = input;
-        while self.entries.len() < BATCH_LIMIT
-            && let Some((len, command)) = self.push(rest, limits, recent, store)
-            && command.is_some_and(is_data_command)
+        while !rest.is_empty()
+            && self.entries.len() < BATCH_LIMIT
+            && let Some((len, true)) = self.push(rest, limits, store)
         {
-            (rest, recent) = (&rest[len..], command);
+            rest = &rest[len..];
         }
     }
 
@@ -121,40 +159,34 @@ impl Batch {
     #[inline]
     fn fill_from_frames(&mut self, input: &[u8], store: &Store) {
         self.clear();
-        let (mut rest, mut recent) = (input, None);
+        let mut rest = input;
         while self.entries.len() < BATCH_LIMIT
             && let Ok(Some((body, len))) = frame::split(rest)
             && let Some(request) = frame::request(body)
-            && let Some((_, command)) = self.push(request.command, &Limits::BETWEEN_NODES, recent, store)
+            && self.push(request.command, &Limits::BETWEEN_NODES, store).is_some()
         {
-            (rest, recent, self.db) = (&rest[len..], command, request.db);
+            (rest, self.db) = (&rest[len..], request.db);
         }
     }
 
-    /// Parses the command at the start of `input`, and appends it. Returns its length and its command, or `None` if there
-    /// is no complete command.
+    /// Parses the command at the start of `input`, and appends it. Returns its length and whether it is a data command, or `None`
+    /// if there is no complete command.
     #[inline(always)]
-    fn push(
-        &mut self,
-        input: &[u8],
-        limits: &Limits,
-        recent: Option<&'static Command>,
-        store: &Store,
-    ) -> Option<(usize, Option<&'static Command>)> {
+    fn push(&mut self, input: &[u8], limits: &Limits, store: &Store) -> Option<(usize, bool)> {
         let from = self.spans.len();
         let len = whole_command(input, &mut self.spans, limits)?;
-        let args = Args::new(input, &self.spans[from..]);
-        let command = commands::find_again(args.at(0), recent);
-        let mut entry = Entry { len, spans: (from, self.spans.len()), command, key: None, handler: None };
-        if let Some(command) = command.filter(|command| command.takes(args.len()))
-            && let Some(index) = command.only_key().or_else(|| key_of_script(command, args))
+        let (own, spans) = (&self.spans[from..], (from, self.spans.len()));
+        let command = commands::find(own[0].of(input));
+        if let Some(command @ &Command { run: Run::Data(handler), .. }) = command
+            && command.takes(own.len())
+            && let Some(index) = command.only_key()
         {
-            let key = store.key(args.at(index));
-            entry.key = Some(KeyArg { index, hash: key.hash, slot: key.slot });
-            entry.handler = if let Run::Data(handler) = command.run { Some(handler) } else { None };
+            let kind = Kind::Single(command, KeyArg::new(own[index], input, store), handler);
+            self.entries.push(Entry { len, spans, kind });
+            return Some((len, true));
         }
-        self.entries.push(entry);
-        Some((len, command))
+        self.entries.push(Entry { len, spans, kind: other_kind(command, input, own, store) });
+        Some((len, command.is_some_and(is_data_command)))
     }
 }
 
@@ -170,6 +202,11 @@ impl Router {
     pub fn return_batch(&mut self, mut batch: Batch) {
         batch.clear();
         self.buffers.batch = batch;
+    }
+
+    /// Ends the commands of one input.
+    #[inline]
+    pub fn end_input(&mut self) {
         self.publish_batch_stats();
         self.send_lease_requests();
     }
@@ -180,57 +217,68 @@ impl Router {
     }
 
     /// Fills `batch` with the complete commands at the start of `input`, which run in database `db`. Stops after a command
-    /// that may change how the next one is parsed, or in which database it runs. `recent` is the previous command of the
-    /// connection.
-    pub fn parse_ahead(
-        &self,
-        batch: &mut Batch,
-        input: &[u8],
-        limits: &Limits,
-        recent: Option<&'static Command>,
-        db: u8,
-    ) {
+    /// that may change how the next one is parsed, or in which database it runs.
+    pub fn parse_ahead(&self, batch: &mut Batch, input: &[u8], limits: &Limits, db: u8) {
         (batch.db, batch.slot_rule_changes) = (db, self.node.store.slot_rule_changes());
-        batch.fill(input, limits, recent, &self.node.store);
+        batch.fill(input, limits, &self.node.store);
     }
 
     /// Fills `batch` from the request frames at the start of `input`, and prefetches their keys.
     pub(in crate::router) fn look_ahead_at_frames(&self, batch: &mut Batch, input: &[u8]) {
         batch.fill_from_frames(input, &self.node.store);
         if batch.db < DATABASES {
-            self.prefetch(std::slice::from_ref(batch));
+            self.prefetch(std::slice::from_mut(batch));
         }
     }
 
-    /// Prefetches the local keys of these batches together. For a single key, prefetching gains nothing.
-    pub fn prefetch(&self, batches: &[Batch]) {
+    /// Prefetches the local keys of these batches together, and notes where they are. For a single key, that gains nothing.
+    #[inline]
+    pub fn prefetch(&self, batches: &mut [Batch]) {
+        if self.node.store.exceeds_cpu_cache() && !matches!(batches, [only] if only.remaining() < 2) {
+            self.probe_keys(batches);
+        }
+    }
+
+    fn probe_keys(&self, batches: &mut [Batch]) {
         let store = &self.node.store;
         let (mut probes, mut last) = (SmallVec::<[Probe; 2 * BATCH_LIMIT]>::new(), None);
+        let mut hints = SmallVec::<[&mut IndexHint; 2 * BATCH_LIMIT]>::new();
         for batch in batches {
-            for entry in &batch.entries {
-                if let (Some(KeyArg { hash, slot, .. }), Some(command)) = (entry.key, entry.command)
-                    && self.is_here(store.shard_of(slot))
-                    && last.replace(hash) != Some(hash)
+            for entry in &mut batch.entries {
+                if let Kind::Single(command, key, _) | Kind::Keyed(command, key) = &mut entry.kind
+                    && self.is_here(store.shard_of(key.slot))
+                    && last.replace(key.hash) != Some(key.hash)
                 {
                     let intent = if command.flags.has(Flags::WRITE) { Intent::Write } else { Intent::Read };
-                    probes.push(Probe::new(batch.db, Key::unnamed(hash, slot), intent));
+                    probes.push(Probe::new(batch.db, Key::unnamed(key.hash, key.slot), intent));
+                    hints.push(&mut key.hint);
                 }
             }
         }
         if probes.len() > 1 {
             store.prefetch_all(&mut probes);
+            hints.iter_mut().zip(&probes).for_each(|(hint, probe)| **hint = probe.hint());
         }
     }
 
-    /// Makes `batch` the one that the next [`Router::take_batch`] returns, unless the slots of its keys may have changed
-    /// since it was filled.
+    /// Clears `batch` if the slots of its keys may have changed since it was filled.
     #[inline]
-    pub fn preload_batch(&mut self, batch: &mut Batch) {
-        debug_assert!(self.buffers.batch.is_over(), "a batch is preloaded twice");
-        if batch.slot_rule_changes == self.node.store.slot_rule_changes() {
-            std::mem::swap(&mut self.buffers.batch, batch);
+    pub fn revalidate(&self, batch: &mut Batch) {
+        if batch.slot_rule_changes != self.node.store.slot_rule_changes() {
+            batch.clear();
         }
     }
+}
+
+/// The kind of a command that is no [`Kind::Single`].
+#[inline(never)]
+fn other_kind(command: Option<&'static Command>, input: &[u8], spans: &[Span], store: &Store) -> Kind {
+    if let Some(command) = command.filter(|command| command.takes(spans.len()))
+        && let Some(index) = command.only_key().or_else(|| key_of_script(command, Args::new(input, spans)))
+    {
+        return Kind::Keyed(command, KeyArg::new(spans[index], input, store));
+    }
+    Kind::Other(command)
 }
 
 /// The index of the key argument of a script that declares exactly one key.

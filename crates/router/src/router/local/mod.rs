@@ -38,6 +38,7 @@ use ringfort_cluster::ShardId;
 pub(super) use self::batch::Buffers;
 pub use self::{
     batch::{BATCH_LIMIT, Batch, Seen},
+    short_path::Checks,
     walk::is_walk,
     worker::work,
 };

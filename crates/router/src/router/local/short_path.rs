@@ -4,40 +4,63 @@
 
 use ringfort_cluster::{Epoch, Offset};
 
-use super::Seen;
 use crate::{
     clients::Pause,
     commands::{Flags, Handler, Reply, transactions::request::Call},
     node::Node,
     router::{
-        ConnKey, LogPositions, Request, Router,
-        execution::{Executed, Room, Single, out_of_memory, serves},
+        ConnKey, Request, Router,
+        execution::{Executed, Ran, Room, Single, out_of_memory, serves},
         gate::Quorum,
     },
     store::{Key, Role, Shard},
 };
 
-impl<'a> Seen<'a> {
-    /// The command in database `db`, if it is a data command with one key.
-    #[inline]
-    pub fn single(&self, db: u8, silent: bool) -> Option<Single<'a>> {
-        Some(Single {
-            command: self.command?,
-            handler: self.handler?,
-            args: self.args,
-            key: self.key?,
-            db,
-            silent,
-        })
+/// The conditions that are rarely on, as one word. It is computed once for many commands, after they have arrived, so a
+/// command that was sent after a change sees that change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checks(u8);
+
+impl Checks {
+    /// No condition is on.
+    pub const NONE: Self = Self(0);
+    /// Writes may have to wait for replicas, subscribers or the journal.
+    const ADMISSION: Self = Self(1);
+    /// Replies may have to wait for replicas or the journal.
+    pub const GATE: Self = Self(2);
+    /// The user or `rename-command` may forbid a command.
+    pub const PERMISSION: Self = Self(4);
+
+    /// Adds `other` if `is_on`.
+    #[inline(always)]
+    pub fn with(self, other: Self, is_on: bool) -> Self {
+        Self(self.0 | (other.0 * u8::from(is_on)))
+    }
+
+    /// Whether this condition is on.
+    #[inline(always)]
+    pub fn has(self, other: Self) -> bool {
+        self.0 & other.0 != 0
     }
 }
 
 impl Router {
     /// Whether commands may take the short path: there is no `CLIENT PAUSE`, this node holds its lease, and writes are not
     /// stopped. The result stays valid as long as only short-path commands run.
-    #[inline]
+    #[inline(always)]
     pub fn allows_short_path(&self) -> bool {
         self.pause() == Pause::Nothing && self.node.lease.holds(self.now.boot) && !self.stops_writes()
+    }
+
+    /// The conditions of this event loop.
+    #[inline(always)]
+    pub fn checks(&self) -> Checks {
+        let Node { store, pubsub, .. } = &*self.node;
+        let may_wait = store.throttles.may_apply() | pubsub.pressure().is_full() | self.may_lack_quorum();
+        Checks::NONE
+            .with(Checks::ADMISSION, may_wait)
+            .with(Checks::GATE, store.acks.holds_replies())
+            .with(Checks::PERMISSION, !self.settings.renames.is_empty())
     }
 
     /// Whether writes of clients are refused because the last snapshot could not be saved.
@@ -50,51 +73,51 @@ impl Router {
 
     /// Runs a data command with one key for connection `conn`. The caller has checked [`Router::allows_short_path`].
     ///
-    /// Returns `None`, and runs nothing, if the command needs [`Router::execute`]: it is of another kind, takes long or has
-    /// to wait, its shard is not served here right now, or an earlier request of the connection for that shard is pending.
+    /// Returns `None`, and runs nothing, if the command needs [`Router::execute`]: it takes long or has to wait, its shard is
+    /// not served here right now, or an earlier request of the connection for that shard is pending.
     #[inline(always)]
     pub fn execute_short(
         &mut self,
         conn: ConnKey,
-        seen: &Seen<'_>,
-        db: u8,
-        silent: bool,
+        single: &Single<'_>,
+        checks: Checks,
         out: &mut Reply,
-    ) -> Option<LogPositions> {
-        let single @ Single { command, key, .. } = seen.single(db, silent)?;
-        let shard = self.node.store.shard_of(key.slot);
+    ) -> Option<Ran> {
+        let (command, keys) = (single.command, std::slice::from_ref(&single.key));
+        let shard = self.node.store.shard_of(single.key.slot);
         if !self.is_here(shard) || self.pending.has_request_for(conn, shard) {
             return None;
         }
-        if command.looks_at_all && self.takes_long(seen.args, command, db, &[key]) {
+        if command.looks_at_all && self.takes_long(single.args, command, single.db, keys) {
             return None;
         }
-        if command.flags.has(Flags::WRITE)
-            && (self.must_wait_for_replicas(&[key], None)
+        if checks.has(Checks::ADMISSION)
+            && command.flags.has(Flags::WRITE)
+            && (self.must_wait_for_replicas(keys, None)
                 || self.must_wait_for_messages(command)
-                || self.quorum_for(&[key]) != Quorum::Met)
+                || self.quorum_for(keys) != Quorum::Met)
         {
             return None;
         }
         self.turn.rely_on_lease(true);
         if command.flags.has(Flags::DENYOOM) && self.is_under_pressure() {
-            match self.room_for(&[key], &[Call { command, args: seen.args, db }]) {
+            match self.room_for(keys, &[Call { command, args: single.args, db: single.db }]) {
                 Room::Free => {}
                 Room::Later => return None,
                 Room::Full(class) => {
                     out.error(&out_of_memory(&self.node.store, class));
-                    return Some(LogPositions::new());
+                    return Some(Ran { written: None });
                 }
             }
         }
         let sample = self.begin_sample(out);
-        let written =
-            self.run_single(&single, |_, _, shard| shard.core.role == Role::Primary, Self::hold_notices, out);
-        self.end_single_sample(sample.filter(|_| written.is_some()), &single, true, out);
+        let ran =
+            self.run_single(single, |_, _, shard| shard.core.role == Role::Primary, Self::hold_notices, out);
+        self.end_single_sample(sample.filter(|_| ran.is_some()), single, true, out);
         if self.waiters.has_ready() {
             self.serve_ready();
         }
-        written
+        ran
     }
 
     /// Runs a read for connection `conn` on this node's replica, if that is fresh enough and has the client's writes up to
@@ -131,12 +154,12 @@ impl Router {
     ) -> Executed {
         let Request { command, args, db, silent, .. } = *request;
         let single = Single { command, handler, args, key, db, silent };
-        let written = self.run_single(
+        let ran = self.run_single(
             &single,
             |node, now, shard| serves(node, now, shard, request),
             Self::hold_notices,
             out,
         );
-        written.map_or(Executed::NotServing, Executed::Done)
+        ran.map_or(Executed::NotServing, |ran| Executed::Done(ran.positions()))
     }
 }

@@ -12,8 +12,12 @@ use crate::{
         generic::carry,
         nearby::{Grant, LEASE, LeaseRequest},
     },
+    config::Settings,
     env::clock::COARSE_TICK,
-    node::hot_copies::{Failure, ReadLease, Wanted},
+    node::{
+        Node,
+        hot_copies::{Failure, ReadLease, Wanted},
+    },
     router::{
         ConnKey, PeerIndex, Router,
         execution::{Single, run_bounded},
@@ -57,20 +61,20 @@ pub(super) struct Requests {
 
 impl Router {
     /// Runs a read of a key of `peer` on this node's copy, if the key is hot and has one.
-    #[inline]
-    pub fn read_copy(
+    #[inline(always)]
+    pub fn read_copy<'o>(
         &mut self,
         conn: ConnKey,
         read: &Single<'_>,
         peer: PeerIndex,
-        out: &mut Reply,
+        out: impl FnOnce() -> &'o mut Reply,
     ) -> FromCopy {
         if !self.settings.hot_key_copies || read.silent {
             return FromCopy::Missing;
         }
         match self.nearby.heat.count(read.key.hash, self.now.instant()) {
             0..HOT => FromCopy::Missing,
-            heat => self.read_hot_key(conn, read, peer, heat, out),
+            heat => self.read_hot_key(conn, read, peer, heat, out()),
         }
     }
 
@@ -88,10 +92,9 @@ impl Router {
             return FromCopy::Missing;
         }
         let is_blocked = self.pending.has_request_for(conn, self.node.store.shard_of(read.key.slot));
-        let budget = self.copies_budget();
-        let budget = if heat < VERY_HOT { budget - budget / 4 } else { budget };
         let sample = self.begin_sample(out);
         let Self { node, settings, meter, rng, now, .. } = self;
+        let budget = || copies_budget(node, settings) / 4 * if heat < VERY_HOT { 3 } else { 4 };
         let mut has_copy = false;
         let (result, wanted) =
             node.hot_copies.read(read.db, read.key, budget, now.instant(), |shard, key, wall| {
@@ -119,11 +122,7 @@ impl Router {
 
     /// The bytes that the copies of this node may take.
     pub(super) fn copies_budget(&self) -> usize {
-        let share = match self.node.memory.limit(&self.settings) {
-            0 => usize::MAX,
-            limit => usize::try_from(limit / LIMIT_SHARE).unwrap_or(usize::MAX),
-        };
-        self.settings.hot_key_memory.min(share)
+        copies_budget(&self.node, &self.settings)
     }
 
     /// Sends the queued requests for leases, if they are due.
@@ -183,4 +182,12 @@ impl Router {
                 .is_ok()
         });
     }
+}
+
+fn copies_budget(node: &Node, settings: &Settings) -> usize {
+    let share = match node.memory.limit(settings) {
+        0 => usize::MAX,
+        limit => usize::try_from(limit / LIMIT_SHARE).unwrap_or(usize::MAX),
+    };
+    settings.hot_key_memory.min(share)
 }

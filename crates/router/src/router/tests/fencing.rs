@@ -8,16 +8,13 @@ const CONN: u64 = 100;
 impl Cluster {
     /// Takes the frames that node 0 has queued for node 1 as sent, without delivering them.
     pub(super) fn intercept(&mut self) -> Vec<u8> {
-        let queue = self.link(0, 1).1;
-        let bytes = queue.out_mut().to_vec();
-        queue.send(|bytes| Ok(bytes.len()));
-        bytes
+        self.link(0, 1).1.take_unsent()
     }
 
     /// Delivers frames to node 1, and drops its replies.
     pub(super) fn deliver_late(&mut self, mut frames: Vec<u8>) {
         self.routers[1].begin_turn();
-        assert!(self.routers[1].handle_peer_requests(CONN, &mut frames, &mut Vec::new()));
+        assert!(self.routers[1].handle_peer_requests(CONN, &mut frames, &mut FrameQueue::default()));
         self.routers[1].take_peer_completions();
     }
 

@@ -75,9 +75,10 @@ fn with_long_value() -> (Cluster, String, String) {
 impl Cluster {
     /// Runs the requests of node 0 at node 1, and passes on the replies and one part.
     fn exchange_one_part(&mut self) {
-        let (peer, mut requests, mut out) = (self.link(0, 1).0, Vec::new(), Vec::new());
-        self.routers[0].send_on_link(peer, |sent| requests.write(sent));
+        let (peer, mut requests, mut out) = (self.link(0, 1).0, Vec::new(), FrameQueue::default());
+        self.routers[0].send_on_link(peer, |sent| requests.write_vectored(sent));
         assert!(self.routers[1].handle_peer_requests(100, &mut requests, &mut out));
+        let mut out = out.take_all();
         assert!(self.routers[1].put_reply_part(100, &mut out));
         assert!(out.len() < 300_000, "{} bytes", out.len());
         self.answer(1, 100, &out);

@@ -35,6 +35,7 @@ use ringfort_cluster::{
 };
 use ringfort_protocol::encode_command;
 
+use crate::router::FrameQueue;
 use crate::{
     acl::Users,
     clients::{Client, Clients, Endpoint, PortKind, Unblock},
@@ -233,14 +234,14 @@ impl Cluster {
                 while self.routers[from].resume_yielded() {}
                 for peer in 0..self.routers[from].links.count() {
                     let mut bytes = Vec::new();
-                    self.routers[from].send_on_link(peer as PeerIndex, |sent| bytes.write(sent));
+                    self.routers[from].send_on_link(peer as PeerIndex, |sent| bytes.write_vectored(sent));
                     let to = usize::from(self.routers[from].links[peer as PeerIndex].node().0[0]) - 1;
                     let mut rest = &bytes[..];
                     while let Some((body, len)) = frame::split(rest).unwrap() {
                         let request = frame::request(body).unwrap();
                         before(self, request.command);
                         (self.requests, self.sent) = (self.requests + 1, self.sent + len);
-                        let (conn, mut out) = (100 + from as u64, Vec::new());
+                        let (conn, mut out) = (100 + from as u64, FrameQueue::default());
                         if has(request.command, "link.caller") && has(rest, "link.open") {
                             // A new connection, which has the key of the one before it here.
                             self.routers[to].handle_peer_closed(conn);
@@ -251,7 +252,7 @@ impl Cluster {
                             &mut rest[..len].to_vec(),
                             &mut out
                         ));
-                        self.answer(to, conn, &out);
+                        self.answer(to, conn, &out.take_all());
                         rest = &rest[len..];
                     }
                 }
@@ -711,7 +712,9 @@ fn a_read_is_sent_once_more_when_its_node_fails_and_then_refused() {
             // What was not sent had no part in it.
             for is_sent in [false, true] {
                 let queue = cluster.link(0, 1).1;
-                queue.send(|bytes| if is_sent { Ok(bytes.len()) } else { Err(ErrorKind::WouldBlock.into()) });
+                queue.send(
+                    |bytes| if is_sent { Ok(bytes[0].len()) } else { Err(ErrorKind::WouldBlock.into()) },
+                );
                 cluster.routers[0].handle_link_down(peer);
                 cluster.routers[0].handle_link_up(peer);
                 // The owner answers the opening of the link, and does not get to the read.
@@ -776,7 +779,7 @@ fn a_node_that_has_left_in_order_answers_what_it_was_sent_before_its_link_is_clo
 fn a_write_that_a_node_leaves_unanswered_when_it_stops_is_run_by_the_next_owner() {
     let mut cluster = Cluster::new(2);
     cluster.feed(0, &format!("set {} v", key_of(1, 0)));
-    cluster.routers[0].links[0].send(|bytes| Ok(bytes.len()));
+    cluster.routers[0].links[0].send(|bytes| Ok(bytes[0].len()));
     let mut frames = Vec::new();
     frame::put_farewell(&mut frames, Version(1));
     cluster.answer(1, 100, &frames);

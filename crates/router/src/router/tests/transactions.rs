@@ -144,20 +144,19 @@ fn abandoned(word: &str, nth: usize) -> (Cluster, [String; 2]) {
     for _ in 0..9 {
         for peer in 0..cluster.routers[0].links.count() {
             let queue = &mut cluster.routers[0].links[peer as PeerIndex];
-            let (to, bytes) = (usize::from(queue.node().0[0]) - 1, queue.out_mut().clone());
-            queue.send(|bytes| Ok(bytes.len()));
+            let (to, bytes) = (usize::from(queue.node().0[0]) - 1, queue.take_unsent());
             let mut rest = &bytes[..];
             while let Some((body, len)) = frame::split(rest).unwrap() {
                 seen += usize::from(has(frame::request(body).unwrap().command, word));
                 if seen < nth {
-                    let mut out = Vec::new();
+                    let mut out = FrameQueue::default();
                     cluster.routers[to].begin_turn();
                     assert!(cluster.routers[to].handle_peer_requests(
                         100,
                         &mut rest[..len].to_vec(),
                         &mut out
                     ));
-                    cluster.answer(to, 100, &out);
+                    cluster.answer(to, 100, &out.take_all());
                 }
                 rest = &rest[len..];
             }

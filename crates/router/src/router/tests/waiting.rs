@@ -74,12 +74,11 @@ impl Cluster {
     /// The same, when all that was sent on it has been run, and nothing of what came of that is on its way.
     pub(super) fn run_and_break_link(&mut self, from: usize, to: usize) {
         let queue = self.link(from, to).1;
-        let bytes = queue.out_mut().clone();
-        queue.send(|bytes| Ok(bytes.len()));
+        let bytes = queue.take_unsent();
         assert!(self.routers[to].handle_peer_requests(
             100 + from as u64,
             &mut bytes.to_vec(),
-            &mut Vec::new()
+            &mut FrameQueue::default()
         ));
         self.break_link(from, to);
     }

@@ -135,6 +135,19 @@ impl TcpStream {
         either!(self, stream => stream.try_write_vectored(pieces))
     }
 
+    pub fn try_read_buf(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        let stream = match self {
+            Real(stream) => return stream.try_read_buf(buffer),
+            Simulated(stream) => stream,
+        };
+        buffer.reserve(1);
+        let before = buffer.len();
+        buffer.resize(buffer.capacity().min(before + stream.unread().max(1)), 0);
+        let read = stream.try_read(&mut buffer[before..]);
+        buffer.truncate(before + read.as_ref().map_or(0, |len| *len));
+        read
+    }
+
     fn poll_read_shared(&self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             ready!(either!(self, stream => stream.poll_read_ready(cx)))?;
@@ -208,16 +221,7 @@ impl OwnedReadHalf {
     }
 
     pub fn try_read_buf(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        let stream = match &*self.0 {
-            Real(stream) => return stream.try_read_buf(buffer),
-            Simulated(stream) => stream,
-        };
-        buffer.reserve(1);
-        let before = buffer.len();
-        buffer.resize(buffer.capacity().min(before + stream.unread().max(1)), 0);
-        let read = stream.try_read(&mut buffer[before..]);
-        buffer.truncate(before + read.as_ref().map_or(0, |len| *len));
-        read
+        self.0.try_read_buf(buffer)
     }
 }
 
@@ -372,6 +376,13 @@ pub fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
     match stream {
         Real(stream) => system::receive(stream, buffer),
         Simulated(stream) => stream.try_read(buffer),
+    }
+}
+
+pub fn send(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    match stream {
+        Real(stream) => system::send(stream, bytes),
+        Simulated(_) => stream.try_write(bytes),
     }
 }
 

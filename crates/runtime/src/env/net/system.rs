@@ -73,6 +73,17 @@ pub fn send_now(stream: &TcpStream, pieces: &[IoSlice<'_>]) -> io::Result<usize>
     SockRef::from(stream).send_vectored(pieces)
 }
 
+/// Like `try_write`, but bypasses the runtime and the C library unless the socket is full.
+#[inline]
+pub fn send(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    // Rust programs ignore SIGPIPE.
+    match rustix::net::send(stream, bytes, rustix::net::SendFlags::empty()) {
+        // The runtime has to learn that the socket is full.
+        Err(rustix::io::Errno::WOULDBLOCK) => stream.try_write(bytes),
+        sent => Ok(sent?),
+    }
+}
+
 /// Like `try_read`, but a short read counts as proof that the socket is empty. That saves a system call for each wake-up.
 pub fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
     let mut short_read = None;

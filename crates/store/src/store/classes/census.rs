@@ -61,6 +61,13 @@ impl Core {
     /// Publishes the counts that have changed.
     #[inline]
     pub(in crate::store) fn settle_census(&mut self, classes: &Classes) {
+        if self.census.is_some() {
+            self.publish_census(classes);
+        }
+    }
+
+    #[inline(never)]
+    fn publish_census(&mut self, classes: &Classes) {
         let Some(census) = self.census.as_deref_mut() else { return };
         if census.role != self.role {
             census.ledger.change_role(self.id, std::mem::replace(&mut census.role, self.role), self.role);

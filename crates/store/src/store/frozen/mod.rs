@@ -202,7 +202,7 @@ impl Frozen {
                 let object = pinned.owned.as_deref().or_else(|| {
                     let database = self.sources[usize::from(*db)].database(shard)?;
                     let table = slot - shard.first_slot;
-                    let pos = database.find(table, Key { bytes: name, hash: *hash, slot: *slot })?;
+                    let pos = database.find(table, Key::hashed(name, *hash, *slot))?.0.pos;
                     database.entry(Place { table, pos }).object().filter(|object| address(object) == *at)
                 });
                 debug_assert!(object.is_some(), "a pinned value is in place, or was handed over");

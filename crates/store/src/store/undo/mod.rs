@@ -151,7 +151,7 @@ impl Shard {
 
     fn restore(&mut self, db: u8, hash: u32, record: Record) {
         let Record { name, slot, clock, deadline, original, journal, .. } = record;
-        let key = Key { bytes: &name, hash, slot };
+        let key = Key::hashed(&name, hash, slot);
         let place = self.lookup(db, key);
         let put = |shard: &mut Self, content: Content<'_>| match place {
             Some(place) => shard.replace(db, place, key, clock, deadline, content),
