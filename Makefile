@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures balance classes journal console screenshots peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures instructions balance classes journal console screenshots peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # Builds target/debug/ringfort. Every test build selects the whole workspace, so that all have the same features.
@@ -25,7 +25,7 @@ PROGRAMS = $(shell grep -rlI 'env python3' benches scripts) tests/redis_py/run
 MINUTES ?= 30
 
 help: ## Lists these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## Installs what the tests need and the machine lacks
 	@scripts/setup
@@ -111,8 +111,11 @@ fix: ## Formats, and applies the lints' own corrections
 bench: setup build ## Measures single functions: some minutes after a change
 	@exec benches/functions/run
 
-figures: setup build ## Measures Ringfort beside Valkey and Redis, and rewrites docs/figures.md (twelve minutes)
+figures: setup build ## Measures Ringfort beside Valkey and Redis, and rewrites docs/figures.md (fifteen minutes)
 	@exec benches/figures/run
+
+instructions: setup build ## Fails if GET or SET needs over 3 % more instructions than docs/figures.md says (needs Valgrind)
+	@exec benches/figures/run --check
 
 balance: setup build ## Measures hot keys, balancing by load, idle nodes and many shards (ten minutes)
 	@exec benches/balance/run

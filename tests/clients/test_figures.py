@@ -13,6 +13,7 @@ from nodes import ROOT
 sys.path[:0] = [str(ROOT / "benches/common"), str(ROOT / "benches/figures")]
 import across_nodes
 import clients
+import instructions
 import load
 import operations
 import pages
@@ -124,3 +125,14 @@ def test_an_error_inside_exec_is_not_taken_for_an_operation(address):
     operation = across_nodes.transaction(("SET text v", across_nodes.OK), ("INCR text", across_nodes.INTEGER))
     with pytest.raises(load.Failure, match="not an integer"):
         operations.repeat([address[1]], [[operation]], 0)
+
+
+def test_instructions_may_grow_by_three_percent_beyond_the_page(tmp_path):
+    counts, row = Table("Title", ("",) * 3, ["Valkey", "Ringfort"], "{:,.0f}"), ("GET", "16", "10,000")
+    for name, count in {"Valkey": 5_000, "Ringfort": 1_000}.items():
+        counts.add(row, types.SimpleNamespace(name=name), count)
+    pages.write_sections(ROOT, tmp_path, {"instructions": [counts]}, "A machine.")
+    page = (tmp_path / pages.PAGE).read_text()
+    assert [instructions.check(page, {row: count}) for count in (900, 1_029, 1_031)] == [True, True, False]
+    with pytest.raises(load.Failure, match="lacks these counts"):
+        instructions.check("", {row: 1})
