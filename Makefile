@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures instructions balance classes journal console screenshots peers families fuzz deny dist deb image clean
+.PHONY: help setup build run check test lint lint-rust sim faults upgrade oracle redis-py cluster bless verify fix frameworks bench figures instructions balance classes stampedes journal console screenshots peers families fuzz deny dist deb image clean
 
 CARGO ?= cargo
 # Builds target/debug/ringfort. Every test build selects the whole workspace, so that all have the same features.
@@ -122,6 +122,9 @@ balance: setup build ## Measures hot keys, balancing by load, idle nodes and man
 
 classes: setup build ## Measures key classes in a full cache (three minutes)
 	@exec .venv/bin/python benches/classes/run
+
+stampedes: setup build ## Measures fill-rule, and draws the plot of docs/stampedes.md (two minutes)
+	@exec .venv/bin/python benches/stampedes/run
 
 journal: setup build ## Measures the append-only log beside Valkey (five minutes)
 	@exec .venv/bin/python benches/journal/run

@@ -19,13 +19,14 @@
 //! | 8 | [uploads](crate::upload), introductions of moved nodes, replica ports, removals in two steps, a record of lost data, and sampled latency tracking |
 //! | 9 | key classes, the LRM policies, replicated eviction clocks, and delayed repairs |
 //! | 10 | the append-only log: its settings, its files, acknowledgements of syncs, and [cold starts](crate::cold_start) |
+//! | 11 | fill leases and `fill-rule` |
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u8 = 10;
+pub const FORMAT: u8 = 11;
 
 /// The oldest format of a cluster in which this build serves data.
 pub const SERVED: u8 = 6;
@@ -56,6 +57,9 @@ pub const RETENTION: u8 = 9;
 
 /// The first format whose nodes can keep an append-only log.
 pub const JOURNAL: u8 = 10;
+
+/// The first format whose nodes know fill leases.
+pub const FILLS: u8 = 11;
 
 /// The first format.
 pub const FIRST: u8 = 1;

@@ -12,6 +12,7 @@ use crate::config::names;
 /// Settings that take all words up to the next flag.
 const LISTS: &[&str] = &[
     "client-output-buffer-limit",
+    "fill-rule",
     "key-classes",
     "latency-tracking-info-percentiles",
     "loadmodule",

@@ -110,6 +110,7 @@ fn reset_stat(cx: &mut SessionCx<'_>, _: Args<'_>) -> Result<(), CommandError> {
     cx.node.latency.histograms().clear();
     cx.node.tallies.reset();
     cx.node.store.classes.ledger().reset_counters();
+    cx.node.store.fills.reset();
     cx.node.load.reset_slots();
     cx.out.ok();
     Ok(())

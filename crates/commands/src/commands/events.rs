@@ -97,7 +97,8 @@ const ORDER: [&[&str]; 4] = [
 
 /// Whether a client's command has looked a key up, and not another node or OBJECT.
 fn tells_misses(command: &Command) -> bool {
-    command.number > 0 && !names()[usize::from(command.number)].starts_with("object|")
+    super::fill::claims(command)
+        || command.number > 0 && !names()[usize::from(command.number)].starts_with("object|")
 }
 
 fn of_key(
@@ -171,6 +172,7 @@ fn of_command(
                     && has_option(args, 3, &["ex", "px", "exat", "pxat"]);
             [Some((Classes::STRING, "set")), expires.then_some(EXPIRE)]
         }
+        "fill.set" => [Some((Classes::STRING, "set")), (args.len() > 4).then_some(EXPIRE)],
         "getex" if has_option(args, 2, &["persist"]) => one(Classes::GENERIC, "persist"),
         "getex" | "expire" | "pexpire" | "expireat" | "pexpireat" => {
             [Some(if exists { EXPIRE } else { DEL }), None]

@@ -37,6 +37,7 @@ use crate::{
     pubsub,
     scripting::heap_bytes,
     store::Role,
+    store::fills::FillEvent,
     telemetry::{commandlog::Kind, latency::Tracking},
 };
 
@@ -568,6 +569,11 @@ fn ringfort(out: &mut String, cx: &SessionCx<'_>, _: &Process) -> fmt::Result {
         "hot_key_copy_bytes": cx.node.hot_copies.bytes(),
         "hot_key_copy_reads": stats.copy_reads.get(),
         "hot_key_recalls": stats.recalls.get(),
+        "fill_leases": cx.node.store.fills.total(FillEvent::Leased),
+        "fill_refreshes": cx.node.store.fills.total(FillEvent::Refreshed),
+        "fills_saved": cx.node.store.fills.total(FillEvent::Saved),
+        "fills_rejected": cx.node.store.fills.total(FillEvent::Rejected),
+        "stampedes": cx.node.store.fills.total(FillEvent::Stampede),
         "replica_reads": stats.replica_reads.get(),
         "requests_parked": cx.node.parked.load(Ordering::Relaxed),
         "cross_shard_transactions": stats.cross_shard_transactions.get(),

@@ -87,6 +87,7 @@ pub use self::{
     reply::Reply,
     signals::Signal,
     streams::{CHECK, extensions as stream_extensions, replayed as replayed_on_stream, unbalanced},
+    strings::fill,
 };
 pub use crate::config::Limits;
 use crate::store::{Db, Key, Kind};
@@ -545,6 +546,15 @@ pub struct Cx<'a> {
 }
 
 impl<'a> Cx<'a> {
+    /// Refuses a command that nodes of an older format would not know.
+    pub fn require_format(&self, format: u8) -> Result<(), CommandError> {
+        // A replica may apply an effect before it learns of the new format.
+        if self.limits.format < format && self.db.now > 0 {
+            return Err(CommandError::other("ERR this command is available once all nodes are upgraded"));
+        }
+        Ok(())
+    }
+
     /// The command's `n`th key, from 0.
     pub fn key(&self, n: usize) -> Key<'a> {
         self.keys[n]

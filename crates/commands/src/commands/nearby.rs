@@ -134,7 +134,13 @@ fn lease(
         }
     }
     let (now, wall) = (BootTime(node.clock.boot()), node.clock.wall_ms());
-    let until_deadline = Duration::from_millis(shard.soonest_deadline(db, key).saturating_sub(wall + 1));
+    let fill_times = node.config.load().limits.fill_rule.times(name);
+    let fill_at = fill_times.map_or(u64::MAX, |times| shard.needs_no_fill_until(db, key, times, wall));
+    let until_deadline =
+        Duration::from_millis(shard.soonest_deadline(db, key).min(fill_at).saturating_sub(wall + 1));
+    if !shard.has(db, key) {
+        shard.core.sample_misses(key.hash, reads, wall);
+    }
     let longest = match mistake("overlong_read_lease") {
         true => READ_LEASE * 5,
         false => READ_LEASE.min(BootTime(node.lease.until()).since(now)),

@@ -98,6 +98,11 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    /// Whether `MATCH` may leave elements out.
+    pub(super) fn has_pattern(&self) -> bool {
+        self.pattern.is_some()
+    }
+
     /// Whether an element of this name is returned.
     pub(super) fn wants(&self, name: Item<'_>) -> bool {
         self.pattern.is_none() || self.matches(name.as_bytes(&mut itoa::Buffer::new()))

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     acl::Edit,
     commands::access,
-    config::KEY_CLASSES,
+    config::{FILL_RULE, KEY_CLASSES},
     node::Node,
     runtime::tasks,
     store::{Policy, slot_rules::InTheWay},
@@ -54,6 +54,7 @@ pub struct Search {
 pub fn adopt_settings(node: &Node, topology: &Topology) {
     node.config.adopt(&topology.directives.0, &topology.slot_rule.in_force);
     node.config.adopt_replication(topology);
+    node.config.adopt_format(topology.format);
     node.config.adopt_default_limit(topology.default_limit);
     let other_users = access::adopt(node, &topology.directives.0);
     node.store.set_classes(&node.config.load().key_classes);
@@ -83,24 +84,29 @@ fn format_of(name: &str, value: &str) -> u8 {
         "maxmemory-policy" if Policy::from_name(value).is_some_and(Policy::is_lrm) => codec::RETENTION,
         KEY_CLASSES | "repair-delay" => codec::RETENTION,
         "auto-aof-rewrite-percentage" | "auto-aof-rewrite-min-size" => codec::JOURNAL,
+        FILL_RULE => codec::FILLS,
         _ => codec::FIRST,
     }
 }
 
 impl Control {
-    /// Gives the cluster the key classes that this node was started with, unless it has that setting already. Otherwise a node
-    /// that was started without them would evict kept keys.
-    pub(super) async fn share_key_classes(self: Arc<Self>) {
+    /// Gives the cluster the rules about keys that this node was started with, unless it has these settings already. Otherwise a
+    /// node that was started without them would evict kept keys, or let every miss through.
+    pub(super) async fn share_key_rules(self: Arc<Self>) {
         loop {
-            let (topology, rule) =
-                (self.node.topology.load_full(), self.node.config.load().key_classes.to_string());
-            if rule.is_empty() || topology.directives.0.contains_key(KEY_CLASSES) {
-                return;
-            }
-            if topology.supports(format_of(KEY_CLASSES, &rule)) && topology.is_alive(self.node.member()) {
-                let edit = DirectiveEdit { name: KEY_CLASSES.into(), before: None, after: Some(rule) };
+            let (topology, settings) = (self.node.topology.load_full(), self.node.config.load());
+            let rules = [
+                (KEY_CLASSES, settings.key_classes.to_string()),
+                (FILL_RULE, settings.limits.fill_rule.to_string()),
+            ];
+            let is_unshared = |(name, rule): &(&str, String)| {
+                !rule.is_empty() && !topology.directives.0.contains_key(*name)
+            };
+            let Some((name, rule)) = rules.into_iter().find(is_unshared) else { return };
+            if topology.supports(format_of(name, &rule)) && topology.is_alive(self.node.member()) {
+                let edit = DirectiveEdit { name: name.into(), before: None, after: Some(rule) };
                 if let Err(why) = self.decide(Change::EditDirectives(vec![edit])).await {
-                    tracing::debug!(why, "the key classes of this node are not shared yet");
+                    tracing::debug!(name, why, "a rule of this node is not shared yet");
                 }
             }
             tokio::time::sleep(ASK_PAUSE).await;

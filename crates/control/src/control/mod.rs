@@ -35,6 +35,7 @@ mod repair_cost;
 pub mod report;
 mod restoring;
 mod saving;
+pub mod stampedes;
 pub mod status;
 mod stop;
 mod survey;
@@ -234,7 +235,7 @@ async fn start_serving(control: Arc<Control>) {
     tasks::control("conductor", Arc::clone(&control).conduct());
     tasks::control("histories", Arc::clone(&control).copy_histories());
     tasks::control("balancer", Arc::clone(&control).balance_by_load());
-    tasks::control("key classes", Arc::clone(&control).share_key_classes());
+    tasks::control("key rules", Arc::clone(&control).share_key_rules());
     tasks::control("capacity", Arc::clone(&control).publish_capacity());
     tasks::control("resizes", Arc::clone(&control).follow_resizes());
     tasks::control("saves", Arc::clone(&control).lead_saves());

@@ -5,7 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_cluster::handover;
 use serde::{Deserialize, Serialize};
 
-use super::{beats::Beats, cross_shard::CrossShard, queues, usage::Usage};
+use super::{
+    beats::Beats,
+    cross_shard::CrossShard,
+    queues,
+    stampedes::{self, Stampedes},
+    usage::Usage,
+};
 use crate::{
     env::{machine::Machine, process::Process, program},
     node::Node,
@@ -63,6 +69,12 @@ pub struct Report {
     /// Whether writes need the copies of a stopping node to be rebuilt on the others.
     #[serde(default)]
     pub stop_needs_repair: bool,
+    /// The setting `fill-rule`.
+    #[serde(default)]
+    pub fill_rule: String,
+    /// The stampedes of the last hour on keys without that rule, by prefix.
+    #[serde(default)]
+    pub stampedes: BTreeMap<String, Stampedes>,
 }
 
 /// For how many seconds the certificate that a node shows is still valid; `None` if it does not use TLS.
@@ -93,6 +105,8 @@ pub(super) fn json(node: &Node, beats: &Beats, usage: Usage) -> String {
         classes: node.store.classes.ledger().usage(),
         evictable_queues: queues::evictable(node),
         stop_needs_repair: handover::stop_needs_repair(&node.topology.load()),
+        fill_rule: settings.limits.fill_rule.to_string(),
+        stampedes: stampedes::by_prefix(node),
         load_ns: Some(node.load.rates().total().cost().primary),
     };
     serde_json::to_string(&report).expect("plain data")

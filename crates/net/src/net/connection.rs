@@ -602,7 +602,10 @@ pub(super) fn serve(
                         of.owe_client(this);
                     }
                 }
-                Event::Read(Ok(_), _) => this.ended.set(true),
+                Event::Read(Ok(_), _) => {
+                    this.ended.set(true);
+                    of.with_router(|router| this.session.borrow_mut().end_fill_wait(router));
+                }
                 Event::Read(Err(_), _) | Event::Writable(Err(_)) => break,
             }
             if this.is_over() {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     pubsub::Classes,
-    store::{classes::KeyClasses, objects::stream},
+    store::{classes::KeyClasses, fills::FillRule, objects::stream},
     tls,
 };
 
@@ -399,6 +399,17 @@ pub static DIRECTIVES: &[Directive] = &[
         print: |settings| settings.key_classes.to_string(),
         parse: |settings, text| {
             settings.key_classes = Arc::new(KeyClasses::parse(text).map_err(|error| error.to_string())?);
+            Ok(())
+        },
+    },
+    Directive {
+        name: super::FILL_RULE,
+        aliases: &[],
+        when: When::Running,
+        scope: Scope::Cluster,
+        print: |settings| settings.limits.fill_rule.to_string(),
+        parse: |settings, text| {
+            Arc::make_mut(&mut settings.limits).fill_rule = FillRule::parse(text)?;
             Ok(())
         },
     },

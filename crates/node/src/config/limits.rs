@@ -1,7 +1,9 @@
 //! Thresholds at which values change their form, and how large they may become: the part of the settings that commands
 //! need.
 
-use crate::store::objects::stream::Retention;
+use ringfort_cluster::codec;
+
+use crate::store::{fills::FillRule, objects::stream::Retention};
 
 /// Settings that decide how values are stored and how large they may become: Redis' directives of these names.
 #[derive(Clone, Debug)]
@@ -26,6 +28,10 @@ pub struct Limits {
     pub hash_seed: u64,
     /// Whether the eviction policy counts uses; OBJECT FREQ and IDLETIME depend on that.
     pub lfu: bool,
+    /// The keys that one client fills for all.
+    pub fill_rule: FillRule,
+    /// The format of the cluster.
+    pub format: u8,
 }
 
 impl Limits {
@@ -54,6 +60,8 @@ impl Default for Limits {
             stream_idmp_maxsize: Retention::DEFAULT.records,
             hash_seed: 0,
             lfu: false,
+            fill_rule: FillRule::default(),
+            format: codec::FORMAT,
         }
     }
 }

@@ -70,6 +70,12 @@ pub const INITIAL_SAVE: &str = "initial-save";
 /// The name of the directive for [`Settings::key_classes`].
 pub const KEY_CLASSES: &str = "key-classes";
 
+/// The name of the directive for [`Limits::fill_rule`].
+pub const FILL_RULE: &str = "fill-rule";
+
+/// The rules about keys, which must be the same on all nodes.
+pub const KEY_RULES: [&str; 2] = [KEY_CLASSES, FILL_RULE];
+
 /// The bytes of a value in `CONFIG SET`.
 const VALUE_LIMIT: usize = 512 << 10;
 
@@ -486,9 +492,11 @@ impl Plan {
         self.of_cluster.is_empty() && self.slot_rule.is_none() && !self.is_always_shared()
     }
 
-    /// Whether it changes replication or key classes, which hold for the whole cluster on either port.
+    /// Whether it changes replication or [`KEY_RULES`], which hold for the whole cluster on either port.
     pub fn is_always_shared(&self) -> bool {
-        self.replicas.is_some() || self.durability.is_some() || self.of_cluster.contains_key(KEY_CLASSES)
+        self.replicas.is_some()
+            || self.durability.is_some()
+            || KEY_RULES.iter().any(|name| self.of_cluster.contains_key(*name))
     }
 
     /// Whether the change is in force on this node already, and only the limit is left to save and announce.
@@ -671,6 +679,16 @@ impl Config {
             }
         }
         self.store(settings);
+    }
+
+    /// Adopts the cluster's format.
+    pub fn adopt_format(&self, format: u8) {
+        let _one_at_a_time = lock(&self.of_cluster);
+        if self.load().limits.format != format {
+            let mut settings = Settings::clone(&self.load());
+            Arc::make_mut(&mut settings.limits).format = format;
+            self.store(settings);
+        }
     }
 
     /// Adopts the cluster's number of replicas and its durability.

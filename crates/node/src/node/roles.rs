@@ -189,6 +189,7 @@ fn lead(node: &Node, shard: &mut Shard, agreed: &ringfort_cluster::Shard, versio
     shard.core.role = Role::Primary;
     shard.core.leads_since = version;
     shard.core.forget_read_leases();
+    shard.core.forget_fill_leases();
     // Replicas may lack the end of the previous epoch, so reads depend on all of it.
     shard.core.record_unreplicated(false);
     // Writes may come before the replicas have connected.

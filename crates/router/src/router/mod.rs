@@ -217,6 +217,9 @@ impl Router {
             self.send_pubsub_updates();
             self.recover_transactions();
             self.watch_scripts();
+            if tick.is_multiple_of(10) {
+                self.node.store.expire_fill_leases(self.now.wall);
+            }
             if tick.is_multiple_of(LIBRARY_TICKS) {
                 self.sync_libraries();
             }

@@ -7,6 +7,7 @@
 mod assembly;
 mod checks;
 mod deliveries;
+mod fills;
 mod footprint;
 mod nearby;
 mod order;
@@ -35,6 +36,7 @@ use smallvec::smallvec;
 
 use self::{
     deliveries::OwnWrite,
+    fills::Filling,
     order::Backlog,
     subscriptions::{Barriers, may_follow_barrier},
     time_slice::TimeSlice,
@@ -51,6 +53,7 @@ use crate::{
     commands::{
         self, Command, CommandError, Flags, Run, Signal,
         error::{is_error, is_refusal},
+        fill,
         reply::Mark,
         session::SessionHandler,
     },
@@ -126,6 +129,9 @@ pub struct Session {
     rests: bool,
     /// The last input was not used up.
     has_more: bool,
+    /// The current command is no part of a pipeline.
+    is_lone: bool,
+    filling: Filling,
     transactions: Transactions,
     /// The command that it ran last, and the last one that was published for CLIENT LIST.
     last: Option<&'static Command>,
@@ -161,6 +167,8 @@ impl Session {
             paused: false,
             rests: false,
             has_more: false,
+            is_lone: false,
+            filling: Filling::default(),
             transactions: Transactions::default(),
             last: None,
             told: None,
@@ -230,6 +238,7 @@ impl Session {
                 batch.skip();
                 continue;
             }
+            self.is_lone = used == 0 && !self.has_more;
             let Some(len) = self.take_general_path(rest, batch, &mut run, router) else { break };
             used += len;
             commands += 1;
@@ -251,6 +260,9 @@ impl Session {
             self.tell_last();
         }
         self.has_more = used < input.len();
+        if self.has_more {
+            self.end_fill_wait(router);
+        }
         self.time_requests(commands, router);
         used
     }
@@ -268,7 +280,10 @@ impl Session {
             self.hold_run(run, router);
         }
         match batch.next(input) {
-            Some(seen) => self.command(&seen, router).then_some(seen.len),
+            Some(seen) => {
+                self.is_lone &= seen.len == input.len();
+                self.command(&seen, router).then_some(seen.len)
+            }
             None => self.receive_odd(input, router),
         }
     }
@@ -476,7 +491,12 @@ impl Session {
         let Completion { reply_slot, reply, written, asked, slow, stage, .. } = completion;
         self.backlog.note_reply();
         self.writes.note(&written);
-        let Some(reply) = self.whole_reply(reply_slot, reply, router) else { return };
+        let Some(mut reply) = self.whole_reply(reply_slot, reply, router) else { return };
+        if self.output.command_of(reply_slot).is_some_and(fills::is_get)
+            && let Some(nil) = self.filling.take_grant(&reply, router)
+        {
+            reply = nil;
+        }
         let (bytes, error) =
             (reply.len() as u64, (is_error(&reply) && stage != Stage::Counted).then(|| reply.clone()));
         if let Some(error) = &error {
@@ -539,6 +559,9 @@ impl Session {
             self.client.shared.set_paused(true);
             router.note_paused(self.key);
             return false;
+        }
+        if let Ok(command) = checked {
+            self.filling.note_command(command, seen.args, router);
         }
         let mut invalidates = false;
         if let Ok(command) = checked
@@ -754,10 +777,14 @@ impl Session {
 
     /// The request for a command on data.
     fn data_request<'a>(&self, command: &'static Command, args: Args<'a>) -> Request<'a> {
-        let waits = command.waits(args);
+        let claims_fill = fill::claims(command);
+        let waits = command.waits(args) && (self.is_lone || !claims_fill);
         // Changes wake waiting clients only at the primary, so no command waits at a replica.
-        let replica =
-            self.reads_replicas() && command.flags.has(Flags::READONLY) && !waits && !self.is_watching();
+        let replica = self.reads_replicas()
+            && command.flags.has(Flags::READONLY)
+            && !waits
+            && !claims_fill
+            && !self.is_watching();
         let mut request = Request { replica, waits, ..self.request(command, args) };
         if waits {
             // By the time that there is data, the user may not be allowed to have it any more.
@@ -784,11 +811,16 @@ impl Session {
             return false;
         }
         let keys = seen.key.map_or_else(|| router.keys(command, args), |key| smallvec![key]);
-        if self.relays_read(&request, &keys, router) {
-            request.port = PortKind::Client;
-        }
         if self.client.tracking.is_some() {
             self.note_reads(&[request], router);
+        }
+        let leased_read = keys.first().and_then(|key| self.leased_read(command, *key, router));
+        if let Some(args) = &leased_read {
+            // The user's permission was checked for GET.
+            request = Request { user: UserId::NODE, ..self.data_request(&fill::READ, args.as_args()) };
+        }
+        if self.relays_read(&request, &keys, router) {
+            request.port = PortKind::Client;
         }
         let mut place = match self.place(&request, &keys, &keys, router) {
             Ok(place) => place,
@@ -806,6 +838,12 @@ impl Session {
             let mark = out.mark();
             match router.execute(&request, &keys, None, out) {
                 Executed::Done(written) => {
+                    if leased_read.is_some()
+                        && let Some(nil) = self.filling.take_grant(out.since(mark), router)
+                    {
+                        out.rewind(mark);
+                        out.extend(nil);
+                    }
                     match self.need_of(command, &written, router) {
                         Some(need) => {
                             self.hold_reply(command, position, discard, mark, written, need, router)

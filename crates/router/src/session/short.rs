@@ -29,20 +29,19 @@ impl Session {
             && (!client.syncs_writes() || router.topology().can_replicate())
             && router.allows_short_path();
         is_open.then(|| {
-            router
-                .checks()
-                .with(Checks::PERMISSION, client.is_limited)
-                .with(Checks::GATE, client.syncs_writes())
+            router.checks().with(Checks::RULES, client.is_limited).with(Checks::GATE, client.syncs_writes())
         })
     }
 
-    /// Whether the client may run a command. The general path reports why not.
+    /// Whether the client may run a command, and it has nothing to do with a fill.
     #[inline(never)]
-    fn is_permitted(&mut self, single: &Single<'_>, router: &Router) -> bool {
+    fn is_unaffected_by_rules(&mut self, single: &Single<'_>, router: &mut Router) -> bool {
         let Single { command, args, key, db, .. } = *single;
         (!self.client.is_limited
             || access::may_use_one(&self.client.user, command, args, key, db, &mut self.allowed_by))
             && !router.settings().renames.hides(command.name.as_bytes())
+            && !self.filling.contains(key)
+            && self.fill_times(command, key, router).is_none()
     }
 
     /// Runs or forwards a command of `len` bytes, unless it needs the general path. If its reply has to wait for replicas,
@@ -57,7 +56,7 @@ impl Session {
         router: &mut Router,
     ) -> bool {
         let command = single.command;
-        if checks.has(Checks::PERMISSION) && !self.is_permitted(single, router)
+        if checks.has(Checks::RULES) && !self.is_unaffected_by_rules(single, router)
             || self.may_have_to_wait(command, router)
         {
             return false;

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     control::{degradation::Cause, report::certificate_left, status},
     runtime::loops::Loop,
+    store::fills::FillEvent,
     store::{Policy, classes::ClassUsage},
     telemetry::{
         response_times::Histogram,
@@ -354,6 +355,31 @@ pub const METRICS: &[Metric] = &[
         "Reads that were answered from a replica, because of READONLY or replica-reads.",
         |stats| &stats.replica_reads,
     ),
+    Metric {
+        name: "fills_leases_total",
+        help: "Missing keys that one client was chosen to fill.",
+        read: Read::Node(Kind::Counter, |facts| facts.node.store.fills.total(FillEvent::Leased) as f64),
+    },
+    Metric {
+        name: "fills_refreshes_total",
+        help: "Keys that one client was chosen to refill before their deadline.",
+        read: Read::Node(Kind::Counter, |facts| facts.node.store.fills.total(FillEvent::Refreshed) as f64),
+    },
+    Metric {
+        name: "fills_saved_total",
+        help: "Misses that waited, and got the value that another client filled.",
+        read: Read::Node(Kind::Counter, |facts| facts.node.store.fills.total(FillEvent::Saved) as f64),
+    },
+    Metric {
+        name: "fills_rejected_total",
+        help: "Fills that were not stored because their token was void.",
+        read: Read::Node(Kind::Counter, |facts| facts.node.store.fills.total(FillEvent::Rejected) as f64),
+    },
+    Metric {
+        name: "fills_stampedes_total",
+        help: "Sampled keys that many clients missed and then filled.",
+        read: Read::Node(Kind::Counter, |facts| facts.node.store.fills.total(FillEvent::Stampede) as f64),
+    },
     count(
         "hot_keys_copy_reads_total",
         "Reads that were answered from the copy of another node's hot key.",

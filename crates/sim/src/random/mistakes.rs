@@ -90,6 +90,8 @@ mistakes! {
 mistakes! {
     Mode::Sync =>
     reply_before_acknowledgement: Counters, Tolerable, [Isolate];
+    keep_token_of_missing_key: Fills, Gentle, [Jitter];
+    accept_older_token: Fills, Tolerable, [Kill];
     read_unreplicated_write: Registers, Tolerable, [Isolate];
 }
 

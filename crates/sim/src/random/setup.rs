@@ -104,10 +104,11 @@ pub(super) struct Setup {
 impl Setup {
     /// Every third seed has the workload [`Workload::Data`], so that each range of seeds has its share of them. One in six
     /// begins with a crash during a drain or a stall, which random faults seldom bring about. One in five has an
-    /// append-only log, and all do if `RINGFORT_TEST_FSYNC` names a policy.
+    /// append-only log, and all do if `RINGFORT_TEST_FSYNC` names a policy. One in four has [`Workload::Fills`].
     pub(super) fn draw(seed: u64) -> Self {
         let random = &mut Rng::with_seed(seed);
-        let simple = Self::simple(random);
+        let mut simple = Self::simple(random);
+        simple.workloads.extend(matches!(seed % 12, 4 | 7 | 10).then_some(Workload::Fills));
         let setup = match seed % 12 {
             0 | 3 | 6 | 9 => simple.with_all_data(seed / 3, random),
             1 => simple.with_crash_during(Kind::Drain),

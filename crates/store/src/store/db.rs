@@ -206,6 +206,7 @@ impl<'a> Db<'a> {
         // A replica that applies effects has no time of its own, and tells nothing.
         if entry.is_none() && self.now > 0 {
             shard.core.missed(self.number, key);
+            shard.core.sample_misses(key.hash, 1, self.now);
         }
         if shard.core.follows(key.hash) {
             shard.core.outlook.read(key.hash, entry.map(|entry| entry.heap_bytes() + SPOT));
@@ -295,6 +296,8 @@ impl<'a> Db<'a> {
     fn edit_expired<'k>(&mut self, db: u8, key: Key<'k>, place: Option<Place>, over: Expiry) -> Edit<'_, 'k> {
         let index = self.locked.index(key.slot);
         let mut edit = Edit::new(self.locked.shards[index], db, key, place, &self.access, &self.lookups);
+        // Expiry voids no token.
+        let leases = edit.shard.core.fill_leases.take();
         if edit.remove() {
             edit.log(&[b"DEL", key.bytes]);
             edit.shard.core.count_expired(over);
@@ -302,10 +305,11 @@ impl<'a> Db<'a> {
                 edit.shard.core.touched.get_mut().last_mut().filter(|last| last.by == By::Command)
             {
                 touched.by = over.by();
-                // What the command does to the key is another change.
-                edit.noted = false;
             }
         }
+        edit.shard.core.fill_leases = leases;
+        // What the command does to the key is another change.
+        edit.noted = false;
         edit
     }
 
@@ -541,6 +545,12 @@ impl<'s, 'k> Edit<'s, 'k> {
         Self { memory, ..self }
     }
 
+    /// Notes that a client wants to store a whole value, as it does after a miss.
+    #[inline(always)]
+    pub fn note_fill(&mut self) {
+        self.shard.core.sample_set(&self.key, self.access.now);
+    }
+
     /// Gives the key a string, which comes in pieces, with this deadline, whatever it held before.
     pub fn put_string(&mut self, value: &[&[u8]], deadline: Option<u64>) {
         if let (Some(place), &[value]) = (self.place, value)
@@ -768,6 +778,19 @@ impl<'s, 'k> Edit<'s, 'k> {
         true
     }
 
+    /// Removes the key for a client, and logs that. Returns whether there was one. If not, a fill in progress is still void.
+    pub fn delete(&mut self) -> bool {
+        let existed = self.remove();
+        if !ringfort_cluster::host::mistake("keep_token_of_missing_key") {
+            self.shard.core.void_fill(self.db, self.key.hash);
+        }
+        // From a coordinator's copies, only an effect reaches the primary's leases.
+        if existed || self.shard.core.has_one_table {
+            self.log(&[b"DEL", self.key.bytes]);
+        }
+        existed
+    }
+
     /// Removes the key and returns its value. If an undo record or a freeze needs a large value, the caller gets a copy.
     /// That costs no more than logging the value under its new key.
     pub fn take(&mut self) -> Option<Taken> {
@@ -876,6 +899,7 @@ impl<'s, 'k> Edit<'s, 'k> {
             | core.frozen.is_some()
             | core.read_leases.is_some()
             | core.waiting.is_some()
+            | core.fill_leases.is_some()
             | core.feed.is_wanted();
         if !std::mem::replace(&mut self.noted, true) && is_observed {
             self.notify_observers();
@@ -893,6 +917,7 @@ impl<'s, 'k> Edit<'s, 'k> {
         // Write commands have waited for the recall. After any other change, a lease must not be renewed with the old value.
         self.shard.core.recall_unclaimed(self.key.hash);
         self.shard.core.note_change(self.db, self.key);
+        self.shard.core.void_fill(self.db, self.key.hash);
         self.shard.core.touch(self.db, self.key, self.place.is_some(), By::Command);
     }
 }

@@ -226,7 +226,7 @@ impl Shard {
     /// result and the new effects.
     ///
     /// `received` are effects that the coordinator has computed; they precede the work. `apply` applies effects to the shard.
-    /// The log, copies, blocked clients, WATCH and the statistics notice nothing. `work` may take the notes for keyspace
+    /// The log, copies, blocked clients, fill leases, WATCH and the statistics notice nothing. `work` may take the notes for keyspace
     /// events.
     ///
     /// # Panics
@@ -247,7 +247,8 @@ impl Shard {
 
         let core = &mut self.core;
         let log = mem::take(&mut core.log);
-        let observers = (mem::take(&mut core.copies), core.waiting.take(), core.touched.take());
+        let observers =
+            (mem::take(&mut core.copies), core.waiting.take(), core.fill_leases.take(), core.touched.take());
         let counters = (core.changes, core.expired, core.expired_fields);
         self.begin_undo(undo.unwrap_or_default());
         apply(self, &effects[applied..]);
@@ -258,7 +259,7 @@ impl Shard {
         let undo = self.end_undo();
         let core = &mut self.core;
         let new = mem::replace(&mut core.log, log).read(Offset(0), usize::MAX).unwrap_or_default();
-        (core.copies, core.waiting, *core.touched.get_mut()) = observers;
+        (core.copies, core.waiting, core.fill_leases, *core.touched.get_mut()) = observers;
         (core.changes, core.expired, core.expired_fields) = counters;
 
         effects.extend_from_slice(&new);

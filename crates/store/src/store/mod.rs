@@ -18,6 +18,7 @@ pub mod evict;
 pub mod eviction;
 mod expiry;
 pub mod feed;
+pub mod fills;
 mod freshness;
 pub mod frozen;
 mod heap;
@@ -35,6 +36,7 @@ mod outline;
 pub mod outlook;
 pub mod packed;
 mod prefetch;
+pub mod prefix;
 pub mod quota;
 pub mod read_leases;
 mod readers;
@@ -88,6 +90,7 @@ use self::{
     acks::AckTable,
     classes::Classes,
     feed::Feed,
+    fills::Fills,
     outline::{ByteSum, Outlines},
     outlook::MemoryEstimate,
     prefetch::Hint,
@@ -129,6 +132,8 @@ pub struct Store {
     pub outlook: Arc<MemoryEstimate>,
     /// Whether anybody wants to know which keys change or are not found.
     pub feed: Arc<Feed>,
+    /// The counts of fills, and the latest stampedes.
+    pub fills: Arc<Fills>,
     /// See [`Store::evicted_age_ms`].
     evicted_age: Padded<AtomicU64>,
     /// Shards whose log has grown since replication last looked.
@@ -175,13 +180,14 @@ impl Store {
         assert!(shards.is_power_of_two(), "the slots are divided evenly among the shards");
         let slots_per_shard = SLOTS / shards;
         let (admission, outlook) = (Arc::<Admission>::default(), Arc::<MemoryEstimate>::default());
-        let feed = Arc::<Feed>::default();
+        let (feed, fills) = (Arc::<Feed>::default(), Arc::<Fills>::default());
         let acks = AckTable::new(shards);
         let new = |id| {
             let mut shard = Shard::with_seed(ShardId(id), slots_per_shard, hash_seed);
             shard.core.admission = Arc::clone(&admission);
             shard.core.outlook = Arc::clone(&outlook);
             shard.core.feed = Arc::clone(&feed);
+            shard.core.fills = Arc::clone(&fills);
             shard.core.acks = Arc::clone(acks.of(ShardId(id)));
             Padded(Mutex::new(shard))
         };
@@ -199,6 +205,7 @@ impl Store {
             admission,
             outlook,
             feed,
+            fills,
             evicted_age: Padded::default(),
             grown: MarkedShards::new(shards),
             in_transactions: ShardSet::new(shards),

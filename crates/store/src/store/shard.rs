@@ -22,6 +22,7 @@ use super::{
     entry::{Entry, Spot},
     expiry::Rounds,
     feed::{Feed, Touched},
+    fills::{Fills, Leases, Suspect},
     freshness::Freshness,
     frozen::{Frozen, Overlay},
     heap::{Content, Heap, Replaced},
@@ -88,6 +89,10 @@ pub struct Core {
     pub(super) read_leases: Option<Box<ReadLeases>>,
     /// Requests that wait for its keys, and marks of WATCH; `None` if there are none.
     pub(super) waiting: Option<Box<Waiting>>,
+    /// The keys that clients are filling; `None` if there were none lately.
+    pub(super) fill_leases: Option<Box<Leases>>,
+    /// The missed key that may see a stampede.
+    pub(super) suspect: Cell<Suspect>,
     /// The estimate of what more memory would bring, shared by the node's shards.
     pub(super) outlook: Arc<MemoryEstimate>,
     /// Flags that enable the recording of changed keys and key misses. All shards of the node share them.
@@ -135,7 +140,9 @@ pub struct Core {
     pub(super) keys: u32,
     /// What the node's shards share for the `s3fifo` policies.
     pub(super) admission: Arc<Admission>,
-    /// The number of the last mark that WATCH has left.
+    /// What the node's shards share about fills.
+    pub(super) fills: Arc<Fills>,
+    /// The number of the last WATCH mark or fill token.
     pub(super) last_mark: u64,
     /// Whether all keys are in slot 0, whatever their names: see [`Shard::with_one_table`].
     pub(super) has_one_table: bool,
@@ -258,6 +265,9 @@ impl Shard {
             touched: RefCell::default(),
             outlook: Arc::default(),
             waiting: None,
+            fill_leases: None,
+            suspect: Cell::default(),
+            fills: Arc::default(),
             last_mark: 0,
             transactions: None,
             slot_rules: None,
@@ -631,6 +641,7 @@ impl Shard {
     pub fn flush(&mut self, db: Option<u8>) -> bool {
         debug_assert!(self.core.undo.is_none(), "a flush cannot be undone");
         self.core.feed.count_flush();
+        self.core.void_fills(db);
         if db.map_or_else(|| self.is_empty(), |db| self.len(db) == 0) {
             return false;
         }
@@ -648,6 +659,7 @@ impl Shard {
     /// moves to one that it has passed.
     pub fn swap(&mut self, a: u8, b: u8) -> bool {
         debug_assert!(self.core.undo.is_none(), "a swap cannot be undone");
+        [a, b].into_iter().for_each(|db| self.core.void_fills(Some(db)));
         if a == b || self.len(a) + self.len(b) == 0 {
             return false;
         }

@@ -247,8 +247,13 @@ impl Core {
             self.waiting = None;
             return;
         }
-        let queue = waiting.queue_mut(db, key.hash, key.bytes);
-        let changed = queue.and_then(|queue| queue.note(db, key.hash));
+        self.wake_waiters(db, key.hash, key.bytes);
+    }
+
+    /// Has the requests that wait for a key run again.
+    pub(super) fn wake_waiters(&mut self, db: u8, hash: u32, name: &[u8]) {
+        let Some(waiting) = &mut self.waiting else { return };
+        let changed = waiting.queue_mut(db, hash, name).and_then(|queue| queue.note(db, hash));
         waiting.changed.extend(changed);
     }
 

@@ -70,7 +70,8 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Commands that nodes send each other and clients cannot call.
-pub(super) static INTERNAL: [&Command; 50] = [
+pub(super) static INTERNAL: [&Command; 51] = [
+    &super::fill::READ,
     &on_shards::READ,
     &on_shards::WRITE,
     &scan::PART,

@@ -77,14 +77,7 @@ pub(super) const TYPE: Command = Command {
 };
 
 fn remove(cx: &mut Cx<'_>) -> Result<Done, CommandError> {
-    let mut removed = 0;
-    for key in cx.keys {
-        let mut entry = cx.db.edit(*key);
-        if entry.remove() {
-            entry.log(&[b"DEL", key.bytes]);
-            removed += 1;
-        }
-    }
+    let removed = cx.keys.iter().filter(|key| cx.db.edit(**key).delete()).count();
     cx.out.count(removed);
     Ok(if removed > 0 { Done::Logged } else { Done::Unchanged })
 }

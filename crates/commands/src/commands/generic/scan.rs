@@ -18,6 +18,9 @@ use crate::{
 /// Maximum number of keys that one call visits, whatever its COUNT. That takes some milliseconds.
 const VISITS_LIMIT: usize = 100_000;
 
+/// With `MATCH`, a call visits up to this many keys to find `COUNT` matches. Clients that delete by pattern ask for ten.
+const MATCH_VISITS: usize = 1_000;
+
 /// The number of slots, which is also the slot behind the last one.
 const SLOTS: u16 = 16384;
 
@@ -33,7 +36,7 @@ pub(super) const SCAN: Command = Command {
     spread: Spread::Cursor,
     run: Run::Data(|cx, args| {
         let scan = Scan::parse(args)?;
-        let mut found = Found::new(scan.count());
+        let mut found = scan.begin();
         let mut next = scan.from;
         for shard in cx.db.shards() {
             next = scan.visit(shard, cx.db.number, cx.db.now, next, &mut found);
@@ -59,8 +62,9 @@ pub struct Scan<'a> {
 /// What a scan has found so far.
 #[derive(Debug)]
 pub struct Found {
-    /// How many more keys to visit.
-    pub left: usize,
+    /// The call ends when it has `wanted` keys, or has visited `visits`.
+    wanted: usize,
+    visits: usize,
     /// How many were visited.
     pub visited: usize,
     /// The keys, each as an element of the reply.
@@ -76,9 +80,11 @@ impl<'a> Scan<'a> {
         Ok(Self { from, options: Options::parse_for_keys(args.slice(2..))? })
     }
 
-    /// How many keys it visits.
-    pub fn count(&self) -> usize {
-        self.options.count.min(VISITS_LIMIT)
+    /// The state at the start of a call.
+    pub fn begin(&self) -> Found {
+        let wanted = self.options.count.min(VISITS_LIMIT);
+        let visits = if self.options.has_pattern() { wanted.max(MATCH_VISITS) } else { wanted };
+        Found { wanted, visits, visited: 0, bytes: Vec::new(), keys: 0 }
     }
 
     /// Whether it returns a key with this name and type.
@@ -88,24 +94,27 @@ impl<'a> Scan<'a> {
 
     /// Visits keys of a shard from a point on, up to the number that is left. Returns the point at which the next call
     /// continues: within the shard, or at the first slot behind it.
-    pub fn visit(&self, shard: &Shard, db: u8, now: u64, from: Point, found: &mut Found) -> Point {
-        let Found { left, visited, bytes, keys } = found;
-        let (count, next) = shard.scan(db, from, *left, now, |key, value| {
-            if self.options.wants_key(key, value.kind()) {
-                reply::bulk(bytes, key);
-                *keys += 1;
+    pub fn visit(&self, shard: &Shard, db: u8, now: u64, mut from: Point, found: &mut Found) -> Point {
+        loop {
+            let (visited, next) = shard.scan(db, from, found.left(), now, |key, value| {
+                if self.options.wants_key(key, value.kind()) {
+                    reply::bulk(&mut found.bytes, key);
+                    found.keys += 1;
+                }
+            });
+            found.visited += visited;
+            match next {
+                Some(next) if found.left() > 0 => from = next,
+                next => return next.unwrap_or(Point { slot: shard.slots().end, hash: 0 }),
             }
-        });
-        *left = left.saturating_sub(count);
-        *visited += count;
-        next.unwrap_or(Point { slot: shard.slots().end, hash: 0 })
+        }
     }
 }
 
 impl Found {
-    /// Begins a scan that visits up to `left` keys.
-    pub fn new(left: usize) -> Self {
-        Self { left, visited: 0, bytes: Vec::new(), keys: 0 }
+    /// How many more keys the call visits at least.
+    pub fn left(&self) -> usize {
+        self.wanted.saturating_sub(self.keys).min(self.visits.saturating_sub(self.visited))
     }
 
     /// Writes the reply to a SCAN that continues at `next`.

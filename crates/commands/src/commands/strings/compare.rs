@@ -92,18 +92,14 @@ fn delete_if(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     }
     let mut entry = cx.db.edit(cx.keys[0]);
     let removes = match (entry.value(), args.get(2)) {
-        (None, _) => false,
-        (Some(_), None) => true,
+        (_, None) => true,
+        (None, Some(_)) => false,
         (Some(value), Some(option)) => {
             let string = value.as_string().ok_or(NO_STRING)?;
             Comparison::from_option(option).ok_or(NO_CONDITION)?.holds(Some(string), args.at(3))?
         }
     };
-    cx.out.flag(removes);
-    if !removes {
-        return Ok(Done::Unchanged);
-    }
-    entry.remove();
-    entry.log(&[b"DEL", entry.key().bytes]);
-    Ok(Done::Logged)
+    let is_removed = removes && entry.delete();
+    cx.out.flag(is_removed);
+    Ok(if is_removed { Done::Logged } else { Done::Unchanged })
 }

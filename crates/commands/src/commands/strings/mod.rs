@@ -2,9 +2,10 @@
 //!
 //! [`set`] sets a string, [`several`] sets many at once, [`number`] treats them as numbers, [`range`] reads and writes
 //! parts of them, and [`lcs`] compares two. [`compare`] has the conditions on a value or its digest, and [`increx`] has
-//! bounded counters. Commands on single bits are in [`super::bitmaps`].
+//! bounded counters. [`fill`] lets one client compute a missing string. Commands on single bits are in [`super::bitmaps`].
 
 mod compare;
+pub mod fill;
 mod increx;
 mod lcs;
 mod number;
@@ -27,6 +28,9 @@ pub(super) const COMMANDS: &[Command] = &[
     compare::DELEX,
     DELIFEQ,
     compare::DIGEST,
+    fill::ABORT,
+    fill::GET,
+    fill::SET,
     GET,
     GETDEL,
     GETEX,
@@ -147,7 +151,7 @@ const GETDEL: Command = Command {
     run: Run::Data(|cx, _| {
         let mut entry = cx.db.edit(cx.keys[0]);
         reply_string(cx.out, entry.read())?;
-        Ok(if entry.remove() { Done::Changed } else { Done::Unchanged })
+        Ok(if entry.delete() { Done::Logged } else { Done::Unchanged })
     }),
     ..Command::BASE
 };

@@ -5,7 +5,7 @@
 
 use ringfort_protocol::Args;
 
-use super::{compare::Comparison, reply_string, string};
+use super::{compare::Comparison, fill, reply_string, string};
 use crate::{
     commands::{
         Command, CommandError, Cx, Done, Flags, Group, KeyFlags, KeySpec, Run,
@@ -27,7 +27,9 @@ pub(super) const SET: Command = Command {
         if args.len() > 3 {
             return set_with(cx, args, Options::parse(args.slice(3..))?);
         }
-        cx.db.edit(cx.keys[0]).may_keep(args.memory()).put_string(&[args.at(2)], None);
+        let mut entry = cx.db.edit(cx.keys[0]).may_keep(args.memory());
+        entry.note_fill();
+        entry.put_string(&[args.at(2)], None);
         cx.out.ok();
         Ok(Done::Changed)
     }),
@@ -82,8 +84,10 @@ impl<'a> Options<'a> {
 fn set_with(cx: &mut Cx<'_>, args: Args<'_>, options: Options<'_>) -> Result<Done, CommandError> {
     let value = args.at(2);
     let deadline = options.deadline.instant(cx.db.now, "set")?;
+    let is_refill = options.condition == Condition::IfAbsent && cx.db.is_reported_missing(cx.keys[0]);
     let mut entry = cx.db.edit(cx.keys[0]).may_keep(args.memory());
-    let old = if options.get { entry.read() } else { entry.value() };
+    entry.note_fill();
+    let old = if options.get { entry.read() } else { entry.value() }.filter(|_| !is_refill);
     if options.get {
         reply_string(cx.out, old)?;
     }
@@ -100,6 +104,7 @@ fn set_with(cx: &mut Cx<'_>, args: Args<'_>, options: Options<'_>) -> Result<Don
         return Ok(Done::Unchanged);
     }
     set_one(&mut entry, value, options.deadline, deadline);
+    fill::note_deadline(cx, deadline);
     if !options.get {
         cx.out.ok();
     }
@@ -160,7 +165,10 @@ fn set_for(
     command: &'static str,
 ) -> Result<Done, CommandError> {
     let deadline = expiry.positive_deadline(args.at(2), cx.db.now, command)?;
-    set_until(&mut cx.db.edit(cx.keys[0]).may_keep(args.memory()), args.at(3), deadline);
+    let mut entry = cx.db.edit(cx.keys[0]).may_keep(args.memory());
+    entry.note_fill();
+    set_until(&mut entry, args.at(3), deadline);
+    fill::note_deadline(cx, Some(deadline));
     cx.out.ok();
     Ok(Done::Logged)
 }
@@ -174,14 +182,16 @@ pub(super) const SETNX: Command = Command {
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
     keys: &[KeySpec::at(1, KeyFlags::OW.and(KeyFlags::INSERT))],
     run: Run::Data(|cx, args| {
+        let is_refill = cx.db.is_reported_missing(cx.keys[0]);
         let mut entry = cx.db.edit(cx.keys[0]);
-        let absent = entry.value().is_none();
+        entry.note_fill();
+        let absent = is_refill || entry.value().is_none();
         cx.out.flag(absent);
         if !absent {
             return Ok(Done::Unchanged);
         }
-        entry.put_string(&[args.at(2)], None);
-        Ok(Done::Changed)
+        set_one(&mut entry, args.at(2), NewDeadline::Never, None);
+        Ok(Done::Logged)
     }),
     ..Command::BASE
 };

@@ -8,7 +8,7 @@ use crate::{
         Cx, Flags, Reply, Run, Spread,
         error::is_error,
         events::{Changes, take_changes},
-        generic::scan::{Found, Scan},
+        generic::scan::Scan,
         transactions::request::{Call, Holds, Transaction},
     },
     node::Node,
@@ -194,16 +194,16 @@ impl Router {
             Ok(scan) => scan,
             Err(error) => return out.error(&error),
         };
-        let (mut found, mut next) = (Found::new(scan.count()), scan.from);
+        let (mut found, mut next) = (scan.begin(), scan.from);
         let first = self.node.store.shard_of(next.slot);
         for shard in guards.iter().filter(|shard| shard.core.id >= first) {
             next = next.max(Point { slot: shard.slots().start, hash: 0 });
             next = scan.visit(shard, call.db, self.now.wall, next, &mut found);
-            if found.left == 0 {
+            if found.left() == 0 {
                 break;
             }
         }
-        if found.left > 0 {
+        if found.left() > 0 {
             next = Point { slot: SLOTS, hash: 0 };
         }
         found.reply(next, out);

@@ -278,6 +278,7 @@ impl Router {
         let request = pending.request.as_request();
         if ending == WaitEnd::TimedOut
             && matches!(request.command.run, Run::Blocking(_))
+            && !crate::commands::fill::claims(request.command)
             && !pending.arrival.is_last_attempt()
             && let Place::Peer(peer) = self.place(&request, &self.keys(request.command, request.args))
             && let link = &self.links[peer]

@@ -28,8 +28,8 @@ impl Checks {
     const ADMISSION: Self = Self(1);
     /// Replies may have to wait for replicas or the journal.
     pub const GATE: Self = Self(2);
-    /// The user or `rename-command` may forbid a command.
-    pub const PERMISSION: Self = Self(4);
+    /// The user, `rename-command` or `fill-rule` may keep a command off the short path.
+    pub const RULES: Self = Self(4);
 
     /// Adds `other` if `is_on`.
     #[inline(always)]
@@ -57,10 +57,10 @@ impl Router {
     pub fn checks(&self) -> Checks {
         let Node { store, pubsub, .. } = &*self.node;
         let may_wait = store.throttles.may_apply() | pubsub.pressure().is_full() | self.may_lack_quorum();
-        Checks::NONE
-            .with(Checks::ADMISSION, may_wait)
-            .with(Checks::GATE, store.acks.holds_replies())
-            .with(Checks::PERMISSION, !self.settings.renames.is_empty())
+        Checks::NONE.with(Checks::ADMISSION, may_wait).with(Checks::GATE, store.acks.holds_replies()).with(
+            Checks::RULES,
+            !(self.settings.renames.is_empty() && self.settings.limits.fill_rule.is_empty()),
+        )
     }
 
     /// Whether writes of clients are refused because the last snapshot could not be saved.

@@ -260,7 +260,7 @@ impl Router {
             // WAIT returns a count, never an error.
             Run::Replicated => pending.ended(WaitEnd::TimedOut).into(),
             _ if pending.may_have_run && request.command.may_write() => MAY_HAVE_RUN.into(),
-            _ if was_last_attempt => WaitEnd::Served.reply(request.resp).into(),
+            _ if was_last_attempt => pending.ended(WaitEnd::Served).into(),
             _ => refusal.into(),
         })
     }

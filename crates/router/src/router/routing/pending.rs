@@ -21,7 +21,7 @@ use super::{
     waits::WaitEnd,
 };
 use crate::{
-    commands::Run,
+    commands::{Run, fill},
     router::{
         ConnKey, OwnedRequest, PeerIndex, ReplyTo,
         blocking::{Goals, Waiter},
@@ -209,12 +209,14 @@ impl Pending {
         }
     }
 
-    /// The reply if the wait ends before any node could run the request.
+    /// The reply if the wait ends without a result.
     pub(in crate::router) fn ended(&self, ending: WaitEnd) -> Vec<u8> {
         match self.request.command.run {
             // No replica is known to have acknowledged the writes.
             Run::Replicated => b":0\r\n".to_vec(),
-            _ => ending.reply(self.request.resp),
+            _ => fill::timed_out(self.request.command, self.request.resp)
+                .filter(|_| ending != WaitEnd::Unblocked)
+                .unwrap_or_else(|| ending.reply(self.request.resp)),
         }
     }
 }

@@ -35,8 +35,8 @@ pub(in crate::router) enum WaitEnd {
     Stopped,
     /// The reply is no longer needed, for example because the client has disconnected.
     Gone,
-    /// Another part of the request has data. A blocked part stops waiting. A held part gets a last attempt, if its shard is
-    /// served soon.
+    /// Another part of the request has data, or its client must not wait any longer. A blocked request stops waiting. A held one
+    /// gets a last attempt, if its shard is served soon.
     Served,
 }
 
@@ -119,6 +119,13 @@ impl Router {
         }
     }
 
+    /// Has a client's blocking request answered with whatever its keys hold now.
+    pub fn cut_wait_short(&mut self, conn: ConnKey) {
+        if let Some(id) = self.pending.client_wait(conn) {
+            self.end(id, WaitEnd::Served);
+        }
+    }
+
     /// Ends the waits of all clients, because the node is shutting down. A wait at a peer ends when the peer has answered.
     pub fn handle_shutdown(&mut self) {
         for id in self.pending.client_waits() {
@@ -188,10 +195,10 @@ impl Router {
                 self.cancel_wait_at_peer(id, peer, resp, ending);
             }
             State::Blocked(waiter) => {
-                let waiter = Arc::clone(waiter);
+                let (waiter, reply) = (Arc::clone(waiter), pending.ended(ending));
                 // If another loop has served the request, its reply is on the way.
                 if self.remove_waiter(&waiter) {
-                    let mut answer = Answer::from(ending.reply(resp));
+                    let mut answer = Answer::from(reply);
                     if ending == WaitEnd::TimedOut {
                         answer.written = self.unreplicated_for(&waiter);
                     }

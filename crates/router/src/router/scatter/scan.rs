@@ -18,7 +18,7 @@ use crate::{
     commands::{
         CommandError, Reply,
         error::is_error,
-        generic::scan::{Found, PART, Scan, cursor, point},
+        generic::scan::{PART, Scan, cursor, point},
     },
     router::{
         Executed, LogPositions, OwnedRequest, Place, Request, Router,
@@ -54,7 +54,7 @@ impl Router {
                 return Executed::Done(LogPositions::new());
             }
         };
-        let mut found = Found::new(scan.count());
+        let mut found = scan.begin();
         let (mut next, mut observed) = (scan.from, LogPositions::new());
         let first = self.node.store.shard_of(next.slot);
         for id in (first.0..self.node.store.shards()).map(ShardId) {
@@ -72,7 +72,7 @@ impl Router {
             } else {
                 break;
             }
-            if found.left == 0 {
+            if found.left() == 0 {
                 break;
             }
         }
@@ -90,14 +90,14 @@ pub(in crate::router) async fn scan(steps: Steps, request: Arc<OwnedRequest>) ->
     let asked = request.args.as_args();
     let (mut from, mut found) = match Scan::parse(asked) {
         Err(error) => return error.into(),
-        Ok(scan) => (scan.from, Found::new(scan.count())),
+        Ok(scan) => (scan.from, scan.begin()),
     };
     loop {
         let (mut cursor_text, mut count_text) = (itoa::Buffer::new(), itoa::Buffer::new());
         let options = asked.slice(2..);
         let head = [PART.name.as_bytes(), cursor_text.format(cursor(from)).as_bytes()];
         // The last COUNT counts.
-        let tail = [b"COUNT", count_text.format(found.left).as_bytes()];
+        let tail = [b"COUNT", count_text.format(found.left()).as_bytes()];
         let args: OwnedArgs = head.into_iter().chain(options.iter()).chain(tail).collect();
         let answer = steps.run(request.step(&PART, args)).await;
         if is_error(&answer.reply) {
@@ -108,10 +108,10 @@ pub(in crate::router) async fn scan(steps: Steps, request: Arc<OwnedRequest>) ->
             found.keys += 1;
             found.bytes.extend_from_slice(key);
         }
-        found.left = found.left.saturating_sub(part.visited);
+
         found.visited += part.visited;
         let next = part.next;
-        let is_over = cursor(next) == 0 || found.left == 0;
+        let is_over = cursor(next) == 0 || found.left() == 0;
         if !is_over && next <= from {
             return BAD_PEER_REPLY.into();
         }

@@ -9,6 +9,7 @@ mod load;
 mod memory;
 mod restart;
 mod slot_rule;
+mod stampedes;
 
 use serde::Serialize;
 
@@ -28,7 +29,10 @@ pub struct Diagnosis {
 /// Runs all checks.
 pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     Diagnosis {
-        advice: slot_rule::missing_patterns(cluster).into_iter().collect(),
+        advice: slot_rule::missing_patterns(cluster)
+            .into_iter()
+            .chain(stampedes::missing_rule(cluster))
+            .collect(),
         findings: checks::find(cluster),
         nodes: cluster.nodes.len(),
     }

@@ -315,6 +315,9 @@ fn script(steps: Vec<Step>) -> Words {
 fn every_command_on_data_is_drawn_or_exempt() {
     const EXEMPT: &[(&str, &str)] = &[
         ("clusterscan", "it only lists keys, as SCAN does, which is drawn"),
+        ("fill.get", "it has a workload of its own"),
+        ("fill.set", "it has a workload of its own"),
+        ("fill.abort", "it has a workload of its own"),
         ("lolwut", "it has the flag of a read, but reads no data"),
         ("flushall", "it would remove the keys of other workloads; FLUSHDB is drawn"),
         ("migrate", "it needs a server outside the cluster"),

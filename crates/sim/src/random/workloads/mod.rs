@@ -3,6 +3,7 @@
 mod bank;
 mod counters;
 mod data;
+mod fills;
 mod idle_workers;
 mod jobs;
 mod ledger;
@@ -34,6 +35,8 @@ pub(super) enum Workload {
     Jobs,
     Messages,
     Tracking,
+    /// A cache that is filled with tokens.
+    Fills,
     /// All commands on data, alone and in transactions.
     Data,
 }
@@ -65,6 +68,7 @@ impl Workload {
             Self::Jobs => jobs::run(&run).await,
             Self::Messages => messages::run(&run).await,
             Self::Tracking => tracking::run(&run).await,
+            Self::Fills => fills::run(&run).await,
             Self::Data => data::run(&run).await,
         }
     }

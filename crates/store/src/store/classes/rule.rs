@@ -3,7 +3,10 @@
 use std::fmt;
 
 use super::{ClassId, ClassSet};
-use crate::store::DATABASES;
+use crate::store::{
+    DATABASES,
+    prefix::{excerpt, parse_prefix, prefix_text},
+};
 
 /// The number of classes that a rule may define besides `default`.
 pub const CLASS_LIMIT: usize = 15;
@@ -101,45 +104,11 @@ impl Class {
 impl fmt::Display for Class {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.name)?;
-        for prefix in &self.prefixes {
-            out.write_str(" prefix=")?;
-            prefix.iter().try_for_each(|byte| {
-                match byte.is_ascii_graphic() && !br#";\*"'"#.contains(byte) {
-                    true => write!(out, "{}", char::from(*byte)),
-                    false => write!(out, "\\x{byte:02x}"),
-                }
-            })?;
-        }
+        self.prefixes.iter().try_for_each(|prefix| write!(out, " prefix={}", prefix_text(prefix)))?;
         self.databases.iter().try_for_each(|db| write!(out, " db={db}"))?;
         out.write_str(if self.keep { " keep" } else { "" })?;
         self.max_percent.map_or(Ok(()), |percent| write!(out, " max={percent}%"))
     }
-}
-
-/// Reads a prefix, in which `\xNN` stands for any byte. A glob or a quoted text would silently protect nothing, so both are
-/// rejected.
-fn parse_prefix(text: &str) -> Result<Box<[u8]>, &'static str> {
-    if text.is_empty() {
-        return Err("the prefix is empty");
-    }
-    if text.contains(['*', '"', '\'']) {
-        return Err(r"a prefix is literal text without '*' or quotes; write \xNN for such a byte or a space");
-    }
-    let mut pieces = text.split('\\');
-    let mut prefix = Vec::from(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        let escape = piece.strip_prefix('x').and_then(|rest| rest.split_at_checked(2));
-        let escape = escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
-        let (byte, rest) = escape.ok_or(r"a backslash begins an escape such as \x20")?;
-        prefix.push(byte);
-        prefix.extend(rest.bytes());
-    }
-    Ok(prefix.into())
-}
-
-/// The start of a user's word, for an error message.
-fn excerpt(word: &str) -> String {
-    word.chars().take(NAME_LIMIT).filter(|character| !character.is_control()).collect()
 }
 
 /// One prefix of a class, prepared for matching.

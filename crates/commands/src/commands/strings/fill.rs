@@ -1,0 +1,195 @@
+//! Commands that take and use [fill leases](crate::store::fills).
+//!
+//! None runs in a transaction or a script: leases are not replicated, so a new primary could not repeat it.
+
+use ringfort_cluster::codec;
+use ringfort_protocol::{Args, Resp};
+
+use super::{reply_string, set::set_one, string};
+use crate::{
+    commands::{
+        Blocking, Command, CommandError, Cx, Done, Flags, Group, Handler, KeyFlags, KeySpec, Reply, Run,
+        parse::{self, Expiry, NewDeadline},
+    },
+    store::fills::{Claim, FILL_TIME_LIMIT, FillTimes, Verdict},
+};
+
+/// The defaults of `FILL.GET`, in milliseconds. A waiter outlasts a dead filler, and not a client's usual timeout of 5 s.
+const DEFAULT_LEASE: u32 = 3_000;
+const DEFAULT_WAIT: u32 = 4_000;
+
+const ALONE: Flags = Flags::NOSCRIPT.and(Flags::NO_MULTI);
+
+pub(super) const GET: Command = Command {
+    name: "fill.get",
+    syntax: "key [WAIT milliseconds:int] [LEASE milliseconds:int] [EARLY milliseconds:int]",
+    summary: "Returns the string of a key or the token to fill it, or waits while another client fills it",
+    group: Group::String,
+    since: "0.2.0",
+    arity: -2,
+    flags: ALONE.and(Flags::READONLY).and(Flags::BLOCKING),
+    keys: &[KeySpec::at(1, KeyFlags::RO.and(KeyFlags::ACCESS))],
+    run: blocking(get, |args| Ok(Some(options(args)?.0.into()).filter(|wait| *wait > 0))),
+    ..Command::BASE
+};
+
+pub(super) const SET: Command = Command {
+    name: "fill.set",
+    syntax: "key token value [EX seconds:int|PX milliseconds:int|EXAT unix-seconds:time|PXAT unix-milliseconds:time]",
+    summary: "Sets the string of a key, unless the key was written or deleted since the token was issued",
+    arity: -4,
+    flags: ALONE.and(Flags::WRITE).and(Flags::DENYOOM),
+    keys: &[KeySpec::at(1, KeyFlags::OW.and(KeyFlags::UPDATE))],
+    run: Run::Data(set),
+    ..GET
+};
+
+pub(super) const ABORT: Command = Command {
+    name: "fill.abort",
+    syntax: "key token",
+    summary: "Gives up a fill, so that the next client gets a token",
+    arity: 3,
+    flags: ALONE.and(Flags::WRITE).and(Flags::FAST),
+    run: Run::Data(|cx, args| {
+        cx.out.flag(cx.db.abort_fill(cx.keys[0], args.at(2)));
+        Ok(Done::Unchanged)
+    }),
+    ..SET
+};
+
+/// `fill.read key client timeout`: a `GET` under `fill-rule`. If the client gets the lease, a [`Granted`] precedes the nil.
+pub static READ: Command = Command {
+    name: "fill.read",
+    arity: 4,
+    run: blocking(read, |args| Ok(Some(parse::timeout_millis(args.at(3))?).filter(|wait| *wait > 0))),
+    ..GET
+};
+
+/// Tells a session that its client has got a lease. It is encoded as one integer.
+#[derive(Clone, Copy, Debug)]
+pub struct Granted {
+    /// The hash of the key.
+    pub hash: u32,
+    /// The length of the lease in milliseconds.
+    pub length: u32,
+}
+
+impl Granted {
+    /// Splits a reply to [`READ`] into its grant and the client's reply.
+    pub fn split(reply: &[u8]) -> Option<(Self, &[u8])> {
+        let (number, rest) = str::from_utf8(reply.strip_prefix(b":")?).ok()?.split_once("\r\n")?;
+        let number: u64 = number.parse().ok()?;
+        Some((Self { hash: number as u32, length: (number >> 32) as u32 }, rest.as_bytes()))
+    }
+
+    fn write(self, out: &mut Reply) {
+        out.int(i64::from(self.length) << 32 | i64::from(self.hash));
+    }
+}
+
+/// Whether a command may take a lease, and so must run at the primary.
+#[inline]
+pub fn claims(command: &Command) -> bool {
+    matches!(command.name, "fill.get" | "fill.read")
+}
+
+/// The reply of such a command if its wait ends without a value.
+pub fn timed_out(command: &Command, resp: Resp) -> Option<Vec<u8>> {
+    let mut out = Reply::new(resp);
+    match command.name {
+        "fill.read" => out.null(),
+        "fill.get" => {
+            out.array(3);
+            out.bulk(b"timeout");
+            (0..2).for_each(|_| out.null());
+        }
+        _ => return None,
+    }
+    Some(out.into_bytes())
+}
+
+/// Call it after a `SET`, so that a short TTL does not begin within its early period.
+#[inline(always)]
+pub(super) fn note_deadline(cx: &mut Cx<'_>, deadline: Option<u64>) {
+    if let Some(deadline) = deadline
+        && let Some(times) = cx.limits.fill_rule.times(cx.keys[0].bytes)
+    {
+        cx.db.shorten_early_period(cx.keys[0], times, deadline);
+    }
+}
+
+const fn blocking(handler: Handler, timeout: fn(Args<'_>) -> Result<Option<u64>, CommandError>) -> Run {
+    Run::Blocking(Blocking { handler, kind: None, group: |_| None, timeout, lasting: |_, _| None })
+}
+
+/// The timeout of `FILL.GET`, and the times of its lease.
+fn options(args: Args<'_>) -> Result<(u32, FillTimes), CommandError> {
+    let (mut timeout, mut times) = (DEFAULT_WAIT, FillTimes { wait: DEFAULT_LEASE, early: 0 });
+    let mut rest = args.slice(2..).iter();
+    while let Some(option) = rest.next() {
+        let (time, least) = match option {
+            _ if parse::is(option, "WAIT") => (&mut timeout, 0),
+            _ if parse::is(option, "LEASE") => (&mut times.wait, 1),
+            _ if parse::is(option, "EARLY") => (&mut times.early, 0),
+            _ => return Err(CommandError::Syntax),
+        };
+        *time =
+            parse::within(rest.next().ok_or(CommandError::Syntax)?, least..=FILL_TIME_LIMIT.into())? as u32;
+    }
+    Ok((timeout, times))
+}
+
+fn claim(cx: &mut Cx<'_>, times: FillTimes, client: Option<u64>) -> Result<(Verdict, Done), CommandError> {
+    string(cx.db.inspect(cx.keys[0]).map(|entry| entry.value()))?;
+    let verdict = cx.db.claim_fill(cx.keys[0], Claim { times, client, has_waited: cx.waited });
+    let Verdict::Busy(until) = verdict else { return Ok((verdict, Done::Read)) };
+    cx.db.retry_at = Some(until);
+    Ok((verdict, Done::Waits))
+}
+
+fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
+    cx.require_format(codec::FILLS)?;
+    let (verdict, done) = claim(cx, options(args)?.1, None)?;
+    let value = cx.db.read(cx.keys[0]);
+    cx.out.array(3);
+    cx.out.bulk(match (verdict, value) {
+        (Verdict::Leased, None) => b"fill",
+        (Verdict::Leased, Some(_)) => b"refresh",
+        (_, None) => b"timeout",
+        (_, Some(_)) => b"hit",
+    });
+    reply_string(cx.out, value)?;
+    match verdict {
+        Verdict::Leased => cx.out.bulk(cx.db.fill_token(cx.keys[0]).as_bytes()),
+        _ => cx.out.null(),
+    }
+    Ok(done)
+}
+
+fn read(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
+    let key = cx.keys[0];
+    let times = cx.limits.fill_rule.times(key.bytes).unwrap_or_default();
+    let (verdict, done) = claim(cx, times, Some(parse::integer(args.at(2))?.cast_unsigned()))?;
+    if verdict == Verdict::Leased {
+        Granted { hash: key.hash, length: times.wait }.write(cx.out);
+    }
+    reply_string(cx.out, cx.db.read(key).filter(|_| verdict == Verdict::Read))?;
+    Ok(done)
+}
+
+fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
+    let option = match (args.len(), args.get(4).and_then(Expiry::from_option)) {
+        (4, _) => NewDeadline::Never,
+        (6, Some(expiry)) => NewDeadline::At(expiry, args.at(5)),
+        _ => return Err(CommandError::Syntax),
+    };
+    let deadline = option.instant(cx.db.now, "fill.set")?;
+    let is_accepted = cx.db.accept_fill(cx.keys[0], args.at(2));
+    cx.out.flag(is_accepted);
+    if !is_accepted {
+        return Ok(Done::Unchanged);
+    }
+    set_one(&mut cx.db.edit(cx.keys[0]).may_keep(args.memory()), args.at(3), option, deadline);
+    note_deadline(cx, deadline);
+    Ok(Done::Logged)
+}

@@ -1,0 +1,356 @@
+//! Fill leases: which client is computing a key.
+//!
+//! Invariants:
+//! - A token is valid only if its key was not written, deleted or flushed since the token was issued. Expiry and eviction
+//!   do not count.
+//! - Leases exist only at the primary, and are not logged. Forgetting one is always safe: it costs one more fill.
+//! - A lease that has run out passes to the next client, but its token stays valid. Otherwise a fill that is slower than
+//!   its lease could never succeed.
+
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use lru::LruCache;
+use ringfort_cluster::{ShardId, host::mistake};
+use rustc_hash::FxBuildHasher;
+
+use super::{FillEvent, FillTimes, Fills};
+use crate::store::{Core, Db, Key, Shard, Store};
+
+/// The memory of all leases of a node. Beyond it, a shard forgets its oldest ones.
+const FILL_LEASES_LIMIT: usize = 16 << 20;
+
+/// The memory of a lease without its name.
+const LEASE_BYTES: usize = 128;
+
+/// A lease is remembered for this many milliseconds after it has run out. Under a rule, nobody waits for its key meanwhile.
+const GRACE_MS: u64 = 10_000;
+
+/// A read that is willing to fill its key.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    /// The length of its lease as `wait`, and the early period.
+    pub times: FillTimes,
+    /// The id of the client of a plain `GET`; `None` for one that takes a token.
+    pub client: Option<u64>,
+    /// Whether it has waited for another client.
+    pub has_waited: bool,
+}
+
+/// The answer to a [`Claim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Read the key as usual.
+    Read,
+    /// Fill the key.
+    Leased,
+    /// The key is missing, and another client has the lease until this Unix time in milliseconds.
+    Busy(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Holder {
+    Token,
+    /// A client whose plain `GET` has missed.
+    Missed(u64),
+    /// A client whose plain `GET` got nil for a key that exists.
+    Early(u64),
+    /// The lease only puts off the early period of a new value.
+    Nobody,
+}
+
+#[derive(Debug)]
+struct Lease {
+    name: Box<[u8]>,
+    holder: Holder,
+    /// The first and the latest token since the key last changed.
+    tokens: RangeInclusive<u64>,
+    until: u64,
+}
+
+impl Lease {
+    fn bytes(&self) -> usize {
+        LEASE_BYTES + self.name.len()
+    }
+
+    /// Whether a client of a rule has recently failed to fill the key, which may not be cacheable at all.
+    fn lets_misses_pass(&self, now: u64) -> bool {
+        matches!(self.holder, Holder::Missed(_)) && (self.until..self.until + GRACE_MS).contains(&now)
+    }
+}
+
+/// The leases of one shard, by database and hash. A key displaces another one with the same hash.
+#[derive(Debug)]
+pub(in crate::store) struct Leases {
+    all: LruCache<(u8, u32), Lease, FxBuildHasher>,
+    shared: Arc<Fills>,
+}
+
+impl Leases {
+    fn insert(&mut self, id: (u8, u32), lease: Lease) {
+        self.remove(id);
+        if lease.bytes() <= FILL_LEASES_LIMIT {
+            self.shared.bytes.fetch_add(lease.bytes(), Relaxed);
+            self.all.put(id, lease);
+        }
+        // The newest leases stay, so that other shards cannot starve this one.
+        let limit = |len: usize| FILL_LEASES_LIMIT / if len > 16 { 2 } else { 1 };
+        while self.shared.bytes.load(Relaxed) > limit(self.all.len())
+            && let Some((&oldest, _)) = self.all.peek_lru()
+        {
+            self.remove(oldest);
+        }
+    }
+
+    fn remove(&mut self, id: (u8, u32)) -> Option<Lease> {
+        self.all.pop(&id).inspect(|lease| _ = self.shared.bytes.fetch_sub(lease.bytes(), Relaxed))
+    }
+}
+
+impl Drop for Leases {
+    fn drop(&mut self) {
+        self.shared.bytes.fetch_sub(self.all.iter().map(|(_, lease)| lease.bytes()).sum(), Relaxed);
+    }
+}
+
+impl Core {
+    fn fill_lease(&self, db: u8, key: Key<'_>) -> Option<&Lease> {
+        self.fill_leases.as_ref()?.all.peek(&(db, key.hash)).filter(|lease| *lease.name == *key.bytes)
+    }
+
+    fn grant_fill(&mut self, db: u8, key: Key<'_>, holder: Holder, until: u64) {
+        self.last_mark += 1;
+        let first = self.fill_lease(db, key).map_or(self.last_mark, |earlier| *earlier.tokens.start());
+        let lease = Lease { name: key.bytes.into(), holder, tokens: first..=self.last_mark, until };
+        let new = || {
+            Box::new(Leases {
+                all: LruCache::unbounded_with_hasher(FxBuildHasher),
+                shared: Arc::clone(&self.fills),
+            })
+        };
+        self.fill_leases.get_or_insert_with(new).insert((db, key.hash), lease);
+    }
+
+    /// What all tokens of this shard and epoch begin with.
+    fn token_prefix(&self) -> String {
+        format!("{}-{}-", self.id.0, self.epoch.0)
+    }
+
+    /// Voids the tokens of a key, and wakes its waiters.
+    pub(in crate::store) fn void_fill(&mut self, db: u8, hash: u32) {
+        if let Some(lease) = self.fill_leases.as_mut().and_then(|leases| leases.remove((db, hash))) {
+            self.wake_waiters(db, hash, &lease.name);
+        }
+    }
+
+    /// Voids the tokens of a database, or of all.
+    pub(in crate::store) fn void_fills(&mut self, db: Option<u8>) {
+        let ids = self.fill_leases.iter().flat_map(|leases| leases.all.iter()).map(|(id, _)| *id);
+        for (db, hash) in ids.filter(|id| db.is_none_or(|db| db == id.0)).collect::<Vec<_>>() {
+            self.void_fill(db, hash);
+        }
+    }
+
+    /// Forgets the leases of an earlier epoch.
+    pub fn forget_fill_leases(&mut self) {
+        self.fill_leases = None;
+    }
+}
+
+impl Shard {
+    /// Until when a copy may answer `GET` for a key under a rule, because the primary would neither lease it nor hold a read.
+    pub fn needs_no_fill_until(&self, db: u8, key: Key<'_>, times: FillTimes, now: u64) -> u64 {
+        let lease = self.core.fill_lease(db, key);
+        match self.find(db, key).filter(|(_, entry)| !entry.is_over(now)) {
+            Some((_, entry)) => entry.deadline().map_or(u64::MAX, |deadline| {
+                deadline.saturating_sub(times.early.into()).max(lease.map_or(0, |lease| lease.until))
+            }),
+            None if times.wait == 0 => u64::MAX,
+            None => {
+                lease.filter(|lease| lease.lets_misses_pass(now)).map_or(0, |lease| lease.until + GRACE_MS)
+            }
+        }
+    }
+}
+
+impl Db<'_> {
+    /// Decides whether a read has to fill its key, and if so, grants the lease.
+    pub fn claim_fill(&mut self, key: Key<'_>, Claim { times, client, has_waited }: Claim) -> Verdict {
+        let (db, now, found) = (self.number, self.now, self.inspect(key).map(|entry| entry.deadline()));
+        let core = &mut self.shard_mut(key).core;
+        let (known, until) = (core.fill_lease(db, key), now + u64::from(times.wait));
+        let open = known.filter(|lease| now < lease.until);
+        let (holder, until) = match found {
+            Some(_) if has_waited => {
+                core.fills.count(FillEvent::Saved);
+                return Verdict::Read;
+            }
+            Some(Some(deadline)) if open.is_none() && deadline < now + u64::from(times.early) => {
+                client.map_or((Holder::Token, until), |client| (Holder::Early(client), until.max(deadline)))
+            }
+            Some(_) => return Verdict::Read,
+            None => match open.map(|lease| (lease.holder, lease.until)) {
+                _ if times.wait == 0 => return Verdict::Read,
+                Some((Holder::Missed(own) | Holder::Early(own), _)) if Some(own) == client => {
+                    return Verdict::Read;
+                }
+                Some((holder, until)) if holder != Holder::Nobody => return Verdict::Busy(until),
+                _ if client.is_some() && known.is_some_and(|lease| lease.lets_misses_pass(now)) => {
+                    return Verdict::Read;
+                }
+                _ => (client.map_or(Holder::Token, Holder::Missed), until),
+            },
+        };
+        core.fills.count(if found.is_some() { FillEvent::Refreshed } else { FillEvent::Leased });
+        core.grant_fill(db, key, holder, until);
+        Verdict::Leased
+    }
+
+    /// The token of the lease that [`Db::claim_fill`] has just granted.
+    pub fn fill_token(&self, key: Key<'_>) -> String {
+        let core = &self.shard(key).core;
+        format!("{}{}", core.token_prefix(), core.last_mark)
+    }
+
+    /// For a valid token, whether it is the latest one of its key.
+    fn check_token(&self, key: Key<'_>, token: &[u8]) -> Option<bool> {
+        let core = &self.shard(key).core;
+        let number: u64 = str::from_utf8(token).ok()?.strip_prefix(&core.token_prefix())?.parse().ok()?;
+        let tokens = &core.fill_lease(self.number, key)?.tokens;
+        (tokens.contains(&number) || mistake("accept_older_token")).then_some(number == *tokens.end())
+    }
+
+    /// Whether the holder of a token may fill its key.
+    pub fn accept_fill(&self, key: Key<'_>, token: &[u8]) -> bool {
+        let is_valid = self.check_token(key, token).is_some();
+        if !is_valid {
+            self.shard(key).core.fills.count(FillEvent::Rejected);
+        }
+        is_valid
+    }
+
+    /// Gives a lease up. Returns whether the token had it.
+    pub fn abort_fill(&mut self, key: Key<'_>, token: &[u8]) -> bool {
+        let (db, has_lease) = (self.number, self.check_token(key, token) == Some(true));
+        if has_lease {
+            self.shard_mut(key).core.void_fill(db, key.hash);
+        }
+        has_lease
+    }
+
+    /// Whether a client was told that this key is missing, so that `SET NX` has to succeed. Not in a transaction over several
+    /// shards, which a new primary must be able to repeat with the same result.
+    pub fn is_reported_missing(&self, key: Key<'_>) -> bool {
+        let core = &self.shard(key).core;
+        core.fill_lease(self.number, key).is_some_and(|lease| matches!(lease.holder, Holder::Early(_)))
+            && !core.transactions.as_ref().is_some_and(|table| table.holds(key.hash))
+    }
+
+    /// Keeps the early period of a new value within the second half of its lifetime.
+    pub fn shorten_early_period(&mut self, key: Key<'_>, times: FillTimes, deadline: u64) {
+        let (db, now) = (self.number, self.now);
+        let half = deadline.saturating_sub(now) / 2;
+        if half < times.early.into() {
+            self.shard_mut(key).core.grant_fill(db, key, Holder::Nobody, now + half);
+        }
+    }
+}
+
+impl Store {
+    /// Forgets the oldest fill leases as far as they have run out.
+    pub fn expire_fill_leases(&self, now: u64) {
+        let shards = (0..self.shards()).take_while(|_| self.fills.bytes.load(Relaxed) > 0);
+        for mut shard in shards.filter_map(|id| self.try_lock_keys(ShardId(id))) {
+            shard.core.fill_leases.take_if(|leases| {
+                while let Some((&id, _)) =
+                    leases.all.peek_lru().filter(|(_, lease)| lease.until + GRACE_MS <= now)
+                {
+                    leases.remove(id);
+                }
+                leases.all.is_empty()
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Access, Locked};
+
+    const TIMES: FillTimes = FillTimes { wait: 100, early: 200 };
+
+    fn at<R>(store: &Store, now: u64, work: impl FnOnce(&mut Db<'_>, Key<'_>) -> R) -> R {
+        let mut shard = store.lock(ShardId(0));
+        work(&mut Db::new(Locked::new(&mut [&mut shard], 1), 0, now, Access::default()), store.key(b"k"))
+    }
+
+    fn claim(store: &Store, now: u64, client: Option<u64>) -> Verdict {
+        at(store, now, |db, key| db.claim_fill(key, Claim { times: TIMES, client, has_waited: false }))
+    }
+
+    fn token(store: &Store, now: u64) -> String {
+        assert_eq!(claim(store, now, None), Verdict::Leased);
+        at(store, now, |db, key| db.fill_token(key))
+    }
+
+    fn is_valid(store: &Store, token: &str) -> bool {
+        at(store, 1, |db, key| db.accept_fill(key, token.as_bytes()))
+    }
+
+    #[test]
+    fn a_key_that_was_not_filled_passes_for_ten_seconds() {
+        let store = Store::new(1, 0);
+        let verdicts = [(1, 1), (2, 2), (2, 1), (101, 2), (10_100, 2), (10_101, 2)]
+            .map(|(now, id)| claim(&store, now, Some(id)));
+        use Verdict::{Busy, Leased, Read};
+        assert_eq!(verdicts, [Leased, Busy(101), Read, Read, Read, Leased]);
+    }
+
+    #[test]
+    fn a_token_outlives_its_lease_and_the_expiry_of_its_key_but_no_write() {
+        let store = Store::new(1, 0);
+        at(&store, 1, |db, key| db.edit(key).put_string(&[b"old"], Some(1_000)));
+        let (slow, next) = (token(&store, 850), token(&store, 950));
+        assert!(at(&store, 1_001, |db, key| db.edit(key).value().is_none()));
+        assert!(is_valid(&store, &slow) && is_valid(&store, &next));
+
+        at(&store, 1_002, |db, key| db.edit(key).put_string(&[b"new"], Some(2_000)));
+        let last = token(&store, 1_900);
+        assert!(!is_valid(&store, &next));
+        at(&store, 2_001, |db, key| db.edit(key).put_string(&[b"over an expired value"], None));
+        assert!(!is_valid(&store, &last));
+    }
+
+    #[test]
+    fn a_short_lived_value_is_refilled_once_in_its_second_half() {
+        let store = Store::new(1, 0);
+        at(&store, 100, |db, key| {
+            db.edit(key).put_string(&[b"v"], Some(200));
+            db.shorten_early_period(key, TIMES, 200);
+        });
+        assert_eq!(
+            [149, 150, 199].map(|now| claim(&store, now, Some(now))),
+            [Verdict::Read, Verdict::Leased, Verdict::Read]
+        );
+    }
+
+    #[test]
+    fn leases_are_bounded_and_expire() {
+        let store = Store::new(1, 0);
+        let oldest = token(&store, 1);
+        for name in (0..2_000).map(|number| format!("{number:10000}")) {
+            at(&store, 1, |db, _| {
+                db.claim_fill(
+                    store.key(name.as_bytes()),
+                    Claim { times: TIMES, client: None, has_waited: false },
+                )
+            });
+        }
+        assert!(store.fills.bytes.load(Relaxed) <= FILL_LEASES_LIMIT && !is_valid(&store, &oldest));
+        store.expire_fill_leases(101 + GRACE_MS);
+        assert_eq!(store.fills.bytes.load(Relaxed), 0);
+    }
+}
