@@ -122,6 +122,22 @@ fn use_payload(pair: &mut Pair, payload: &[u8]) {
     assert_eq!((shard.is_empty(), shard.core.used), (true, 0), "bytes of no key");
 }
 
+/// A path, a newline, and a JSON text.
+pub fn json(input: &[u8]) {
+    let (path, text) = input.split_at(input.iter().position(|byte| *byte == b'\n').unwrap_or(input.len()));
+    Pair::with_new(|pair| {
+        pair.run(&[b"json.set", b"k", b"$", text]);
+        for name in ["json.arrappend", "json.merge", "json.arrindex", "json.set"] {
+            let reply = pair.run(&[name.as_bytes(), b"k", path, text]);
+            assert_ne!(reply, b"-ERR Bad data format\r\n", "a planned effect is valid");
+        }
+        for name in ["json.get", "json.arrpop", "json.clear", "json.del"] {
+            pair.run(&[name.as_bytes(), b"k", path]);
+        }
+        pair.compare();
+    });
+}
+
 /// What a stream's payload holds behind its type.
 pub fn stream(input: &[u8]) {
     let (kind, rest) = input.split_first().unwrap_or((&0, &[]));
@@ -163,7 +179,7 @@ fn run_script(pair: &mut Pair, script: &[u8]) {
         rest = &rest[len..];
         let args = args.as_args();
         let is_meant = |command: &Command| {
-            matches!(command.group, Group::Bitmap | Group::Geo)
+            matches!(command.group, Group::Bitmap | Group::Geo | Group::Json | Group::Bloom)
                 || ["append", "del", "set", "setrange", "zadd"].contains(&command.name)
         };
         if !args.is_empty() && resolve(args).is_ok_and(is_meant) {
@@ -382,7 +398,12 @@ const USES: &[&str] = &[
     "xrevrange k + - count 2",
     "xpending k g - + 10",
     "sort k by nosort alpha",
+    "json.get k indent _ $..*",
+    "bf.info k",
     "copy k m",
+    "json.arrappend k $..* 1",
+    "json.del k $..[0]",
+    "bf.madd k a b c",
     "append k x",
     "setrange k 3 xy",
     "setbit k 9 1",
@@ -432,8 +453,28 @@ mod tests {
     type Target = (&'static str, fn(&[u8]));
 
     #[test]
+    fn mutated_documents_and_filters_find_nothing_wrong() {
+        let (corpus, mut rng) =
+            (Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus"), fastrand::Rng::with_seed(1));
+        let targets: [Target; 3] =
+            [("json/filter", json), ("payload/json", payload), ("payload/bloom", payload)];
+        for (name, target) in targets {
+            let seed = fs::read(corpus.join(name)).unwrap();
+            for _ in 0..3_000 {
+                let mut input = seed.clone();
+                for _ in 0..rng.u8(1..4) {
+                    input[rng.usize(..seed.len())] =
+                        if rng.bool() { rng.u8(..) } else { seed[rng.usize(..seed.len())] };
+                }
+                target(&input);
+            }
+        }
+    }
+
+    #[test]
     fn seeds_find_nothing_wrong() {
-        let targets: [Target; 8] = [
+        let targets: [Target; 9] = [
+            ("json", json),
             ("requests", requests),
             ("payload", payload),
             ("stream", stream),

@@ -167,7 +167,12 @@ fn the_page_of_settings_has_every_name_default_and_scope() {
 }
 
 /// The fixed limits of `docs/limits.md`: the start of a row, and the constant that holds its value.
-const LIMITS: [(&str, &str); 19] = [
+const LIMITS: [(&str, &str); 24] = [
+    ("nested arrays", "JSON_DEPTH_LIMIT"),
+    ("a JSON path", "PATH_BYTES_LIMIT"),
+    ("steps of a command", "PATH_STEPS_LIMIT"),
+    ("values that one `JSON`", "JSON_CHANGES_LIMIT"),
+    ("a Bloom filter", "FILTER_BYTES_LIMIT"),
     ("a command or reply forwarded", "FLAT_LIMIT"),
     ("values that a command", "CARRY_LIMIT"),
     ("keys that one `SCAN`", "VISITS_LIMIT"),

@@ -205,6 +205,15 @@ def test_each_type_of_value_is_shown_as_text(page, node, client):
     assert page.evaluate("window.hacked") is None
 
 
+def test_a_document_is_shown_formatted_and_a_filter_by_its_figures(page, node, client):
+    client("JSON.SET", "small", "$", '{"a":["<b>"]}')
+    client("JSON.SET", "large", "$", list(range(100_000)))
+    client("BF.RESERVE", "filter", 0.01, 5_000)
+    for key, shown in (("small", r'\{\n  "a": \[\n    "<b>"'), ("large", "in all"), ("filter", "Capacity5,000")):
+        page.goto(url(node, f"keys?key={key}"))
+        expect(card(page, "Selected key")).to_contain_text(re.compile(shown))
+
+
 def test_a_binary_key_is_shown_changed_and_deleted(page, node, client):
     key = b"\xff\x00key"
     client("SET", key, b"\x00\xfeAB")

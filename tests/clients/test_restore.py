@@ -101,7 +101,7 @@ def test_a_directory_that_is_ambiguous_or_incomplete_is_refused(here, restore, t
 def test_skipped_keys_and_commands_fail_the_restore_unless_it_is_partial(here, restore, tmp_path):
     path_hash = b"\x17" + text(b"skipped") + b"\x01" + text(b"/a") + b"\x01" + text(b"f") + text(b"v")
     aof = tmp_path / "appendonly.aof"
-    aof.write_bytes(commands("JSON.SET skipped $ 1", "SET k v"))
+    aof.write_bytes(commands("BF.ADD skipped 1", "SET k v"))
     for file in (rdb(tmp_path, b"VALKEY081", path_hash, b"\x00\x01k\x01v"), aof):
         for options, status in (([], 1), (["--partial"], 0)):
             done = restore(file, *options)
@@ -270,3 +270,17 @@ def test_a_file_that_is_refused_removes_no_key(here, restore, tmp_path, refused)
     here("MSET", "before", 1, "after", 1)
     assert restore(file, "--replace").returncode == 1
     assert here("MGET", "before", "after") == [b"1", b"1"]
+
+
+def test_documents_of_other_servers_are_restored_and_their_filters_are_named(here, restore, tmp_path):
+    def module(key, number, value):
+        return b"\x07" + text(key) + b"\x81" + bytes.fromhex(number) + value + b"\x00"
+
+    document = module(b"doc", "45e25238df912c03", b"\x05" + text(b'{"a": [1]}'))
+    filters = module(b"redis", "3016e5a289bef804", b"\x02\x01") + module(b"valkey", "6e5a2899f96dac01", b"\x02\x01")
+    aof = tmp_path / "appendonly.aof"
+    aof.write_bytes(rdb(tmp_path, b"REDIS0012", filters, document).read_bytes() + commands("JSON.ARRAPPEND doc .a 2"))
+    for options, status in (([], 1), (["--partial"], 0)):
+        done = restore(aof, *options)
+        assert (done.returncode, done.stdout.count("is a Bloom filter")) == (status, 2), done
+        assert here.pipeline([("DBSIZE",), ("JSON.GET", "doc"), ("FLUSHALL",)]) == [1, b'{"a":[1,2]}', "OK"]

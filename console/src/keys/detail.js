@@ -39,7 +39,8 @@ async function describe(name, db, signal) {
   );
   const kind = statusOf(checked(replies[0]));
   const [ttl, bytes, slot] = replies.slice(1).map(numberOf);
-  const length = TYPES[kind] && numberOf((await run([[TYPES[kind].length, name]], db, signal)).replies[0]);
+  const counter = TYPES[kind]?.length;
+  const length = counter ? numberOf((await run([[counter, name]], db, signal)).replies[0]) : undefined;
   return { kind, ttl, bytes, slot, length };
 }
 

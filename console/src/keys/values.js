@@ -1,4 +1,4 @@
-// Shows the value of a key, one page at a time. No command here reads a whole value.
+// Shows the value of a key, one page at a time. Only a JSON document is read whole, and the server cuts it short.
 
 import { useState } from "../../vendor/hooks.js";
 import { checked, run } from "../api.js";
@@ -13,7 +13,7 @@ import { Empty, Pager, Table, when } from "../widgets.js";
 
 /**
  * @typedef {object} ValueType
- * @property {string} length The command that counts its elements.
+ * @property {string} [length] The command that counts its elements.
  * @property {string} unit
  * @property {string[][]} columns
  * @property {(key: Bytes, from: string, count: number) => Command} read The command for the page at a position. The first is "0".
@@ -148,6 +148,31 @@ export const TYPES = {
           .map(([id, flat = []]) => [id, [fields(flat), flat.length > 2 * FIELDS_LIMIT && "…"]]),
         next: entries[count]?.[0] ?? (isTruncated ? `(${entries.at(-1)?.[0]}` : null),
       };
+    },
+  },
+  "ReJSON-RL": {
+    unit: "byte",
+    columns: [],
+    read: (key) => ["JSON.GET", key, "INDENT", "  ", "NEWLINE", "\n", "SPACE", " "],
+    parse: (reply) => {
+      const bulk = /** @type {Bulk} */ (reply ?? "");
+      const [start, rest] =
+        typeof bulk !== "string" && "start" in bulk ? [bulk.start, `… (${size(bulk.length)} in all)`] : [bulk, ""];
+      const text = showLines(new TextDecoder().decode(toArray(start)));
+      return { rows: [[html`<pre class="scroll value" tabindex="0">${text}${rest}</pre>`]], next: null };
+    },
+  },
+  "MBbloom--": {
+    length: "BF.CARD",
+    unit: "item",
+    columns: [
+      ["Property", "wrap"],
+      ["Value", "number"],
+    ],
+    read: (key) => ["BF.INFO", key],
+    parse: (reply) => {
+      const { map } = /** @type {{ map: [{ status: string }, number | null][] }} */ (reply);
+      return { rows: map.map(([name, value]) => [name.status, value === null ? "none" : count(value)]), next: null };
     },
   },
 };

@@ -10,6 +10,7 @@
 //! The simulator includes this module, too, so it must not depend on the other modules of `support`. It needs no
 //! comparable replies, and also draws the commands of [`unrestricted`].
 
+mod extensions;
 mod sketches;
 mod sorting;
 mod streams;

@@ -9,13 +9,14 @@ const LARGE: usize = 40;
 impl Generator {
     /// Any command on data. `now` is the time in Unix milliseconds.
     pub(crate) fn unrestricted(&mut self, now: u64) -> Command {
-        match self.rng.usize(..20) {
+        match self.rng.usize(..23) {
             0 | 1 => self.expiring_key(now),
             2..5 => self.expiring_fields(now),
             5 => self.hash(),
             6 => self.other_string(),
             7 => self.other_key_command(),
             8 | 9 => self.other_stream_command(),
+            20.. => self.on_extension(),
             _ => self.command(),
         }
     }

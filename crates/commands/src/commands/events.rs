@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use ringfort_protocol::Args;
 
-use super::{Command, names, parse::is};
+use super::{Command, Group, names, parse::is};
 use crate::{
     pubsub::Classes,
     store::{
@@ -259,6 +259,8 @@ fn of_command(
         "copy" => one(Classes::GENERIC, "copy_to"),
         "move" => one(Classes::GENERIC, if existed && !exists { "move_from" } else { "move_to" }),
         "restore" | "restore-asking" => one(Classes::GENERIC, "restore"),
+        "json.forget" => one(Classes::MODULE, "json.del"),
+        name if matches!(command.group, Group::Json | Group::Bloom) => one(Classes::MODULE, name),
         _ => [None, None],
     }
 }

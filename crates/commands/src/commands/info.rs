@@ -73,7 +73,12 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Replication", replication),
     ("CPU", cpu),
     ("Hotkeys", hotkeys),
-    ("Modules", |_, _, _| Ok(())),
+    ("Modules", |text, _, _| {
+        let mut modules = super::extensions::TYPES.iter().map(|known| known.module);
+        modules.try_for_each(|(name, version)| {
+            write!(text, "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n")
+        })
+    }),
     (ON_DEMAND[0], commands),
     ("Errorstats", errors),
     (ON_DEMAND[1], latency),

@@ -15,6 +15,7 @@ mod acl;
 #[allow(clippy::unwrap_used, reason = "made for tests")]
 pub mod bench;
 mod bitmaps;
+mod bloom;
 mod by_name;
 pub mod client;
 mod cluster;
@@ -27,6 +28,7 @@ pub mod digest;
 pub mod dispatch;
 pub mod error;
 pub mod events;
+pub mod extensions;
 pub mod external;
 pub mod functions;
 pub mod generic;
@@ -36,6 +38,7 @@ mod help;
 mod hotkeys;
 pub mod hyperloglog;
 pub mod info;
+mod json;
 pub mod keys;
 mod keysizes;
 mod latency;
@@ -210,12 +213,14 @@ impl Command {
 #[expect(missing_docs, reason = "the names are Redis' own")]
 pub enum Group {
     Bitmap,
+    Bloom,
     Cluster,
     Connection,
     Generic,
     Geo,
     Hash,
     HyperLogLog,
+    Json,
     List,
     PubSub,
     Scripting,
@@ -232,12 +237,14 @@ impl Group {
     pub fn name(self) -> &'static str {
         match self {
             Self::Bitmap => "bitmap",
+            Self::Bloom => "bf",
             Self::Cluster => "cluster",
             Self::Connection => "connection",
             Self::Generic => "generic",
             Self::Geo => "geo",
             Self::Hash => "hash",
             Self::HyperLogLog => "hyperloglog",
+            Self::Json => "json",
             Self::List => "list",
             Self::PubSub => "pubsub",
             Self::Scripting => "scripting",
@@ -253,12 +260,14 @@ impl Group {
     fn category(self) -> Acl {
         match self {
             Self::Bitmap => Acl::BITMAP,
+            Self::Bloom => Acl::BLOOM,
             Self::Connection => Acl::CONNECTION,
             Self::Generic => Acl::NONE,
             Self::Cluster | Self::PubSub | Self::Server => Acl::NONE,
             Self::Geo => Acl::GEO,
             Self::Hash => Acl::HASH,
             Self::HyperLogLog => Acl::HYPERLOGLOG,
+            Self::Json => Acl::JSON,
             Self::List => Acl::LIST,
             Self::Scripting => Acl::SCRIPTING,
             Self::Set => Acl::SET,
@@ -394,6 +403,10 @@ bits! {
         TRANSACTION = 20, "@transaction";
         /// Runs scripts, or is about them.
         SCRIPTING = 21, "@scripting";
+        /// Works on JSON documents.
+        JSON = 22, "@json";
+        /// Works on Bloom filters.
+        BLOOM = 23, "@bloom";
     }
 }
 
@@ -611,6 +624,8 @@ fn declared() -> impl Iterator<Item = &'static [Command]> {
         zsets::COMMANDS,
         geo::COMMANDS,
         streams::COMMANDS,
+        json::COMMANDS,
+        bloom::COMMANDS,
         pubsub::COMMANDS,
         connection::COMMANDS,
         client::COMMANDS,
@@ -716,7 +731,7 @@ pub fn resolve_effect(args: Args<'_>) -> Result<&'static Command, CommandError> 
     match named {
         None => {
             let effects = streams::restore::EFFECTS.iter().chain(&transactions::shard::EFFECTS);
-            let mut effects = effects.chain(&slot_rule::EFFECTS);
+            let mut effects = effects.chain(&slot_rule::EFFECTS).chain(&extensions::EFFECTS);
             effects.find(is_named).copied().ok_or_else(|| unknown(args))
         }
         Some(_) => resolve_named(named, args),
@@ -725,6 +740,13 @@ pub fn resolve_effect(args: Args<'_>) -> Result<&'static Command, CommandError> 
 
 fn unknown(args: Args<'_>) -> CommandError {
     let name = error::quoted(at_most(args.at(0), QUOTED));
+    if let Some(feature) = extensions::missing_feature(name) {
+        return CommandError::quoting(
+            "ERR unknown command '",
+            name,
+            &format!("': Ringfort does not support {feature}"),
+        );
+    }
     let mut text = [b"ERR unknown command '", name, b"', with args beginning with: "].concat();
     let mut left = QUOTED;
     for arg in args.iter().skip(1) {

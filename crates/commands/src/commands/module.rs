@@ -1,6 +1,6 @@
-//! MODULE. Ringfort loads no modules, so the list is empty and the other subcommands are refused.
+//! MODULE. Ringfort loads no modules. The list names those whose types are built in, because clients look for them.
 
-use super::{Command, CommandError, Flags, Group, Run, help};
+use super::{Command, CommandError, Flags, Group, Run, extensions::TYPES, help};
 
 pub(super) const MODULE: Command = Command {
     name: "module",
@@ -26,13 +26,20 @@ pub(super) const MODULE: Command = Command {
 
 const LIST: Command = Command {
     name: "list",
-    summary: "Returns an empty list: modules are not supported",
+    summary: "Returns the modules of Redis whose types are built in",
     group: Group::Server,
     since: "4.0.0",
     arity: 2,
     flags: Flags::ADMIN.and(Flags::NOSCRIPT),
     run: Run::Session(|cx, _| {
-        cx.out.array(0);
+        cx.out.array(TYPES.len());
+        for (name, version) in TYPES.map(|known| known.module) {
+            cx.out.map(4);
+            ["name", name, "ver"].iter().for_each(|word| cx.out.bulk(word.as_bytes()));
+            cx.out.int(version);
+            ["path", "", "args"].iter().for_each(|word| cx.out.bulk(word.as_bytes()));
+            cx.out.array(0);
+        }
         Ok(())
     }),
     ..Command::BASE

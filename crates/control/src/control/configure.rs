@@ -85,6 +85,7 @@ fn format_of(name: &str, value: &str) -> u8 {
         KEY_CLASSES | "repair-delay" => codec::RETENTION,
         "auto-aof-rewrite-percentage" | "auto-aof-rewrite-min-size" => codec::JOURNAL,
         FILL_RULE => codec::FILLS,
+        "json-max-document-size" => codec::EXTENSIONS,
         _ => codec::FIRST,
     }
 }

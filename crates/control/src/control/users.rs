@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ringfort_cluster::{Change, DirectiveEdit, Directives, ProposeError, Refused};
+use ringfort_cluster::{Change, DirectiveEdit, Directives, ProposeError, Refused, codec};
 use tokio::time::Instant;
 
 use super::{
@@ -49,6 +49,11 @@ impl Control {
                 DirectiveEdit { name, before, after }
             });
             let edits: Vec<_> = of_users.chain(others).collect();
+            if !topology.supports(codec::EXTENSIONS)
+                && edits.iter().filter_map(|edit| edit.after.as_deref()).any(names_new_commands)
+            {
+                return Err("rules may name JSON, BF and FILL commands once all nodes are upgraded".into());
+            }
             let reply = if matches!(*edit, Edit::Delete(_)) { format!(":{deleted}") } else { "+OK".into() };
             if edits.is_empty() {
                 self.applied_everywhere(topology.version).await?;
@@ -125,4 +130,10 @@ impl Control {
             pause = OFFER_PAUSE_LIMIT.min(2 * pause);
         }
     }
+}
+
+/// Whether a user's rules name commands or categories that older nodes would reject.
+fn names_new_commands(user: &str) -> bool {
+    let mut names = user.split([' ', '(']).filter_map(|rule| rule.strip_prefix(['+', '-']));
+    names.any(|name| ["@json", "@bloom", "json.", "bf.", "fill."].iter().any(|start| name.starts_with(start)))
 }

@@ -15,7 +15,7 @@ use super::{
     topology::Slots,
 };
 use crate::{
-    commands::{self, Command, Flags, Run, full_name},
+    commands::{self, Command, Flags, Group, Run, full_name},
     store::DATABASES,
 };
 
@@ -317,7 +317,8 @@ impl Stream {
             }
             return true;
         }
-        match commands::resolve(args) {
+        // The source's filters cannot be read, and one that had only the newest items would deny the others.
+        match commands::resolve(args).ok().filter(|command| command.group != Group::Bloom).ok_or(()) {
             Ok(command) if is_alone(command) => return self.alone(bytes, Special::Alone),
             Ok(command) if !self.choice.has_db(self.db) => self.note_other_database(command, args),
             Err(_) if !self.choice.has_db(self.db) => {}
@@ -685,7 +686,7 @@ mod tests {
     fn keys_of_unknown_commands_are_copied() {
         let mut stream = stream(None, None);
         assert_eq!(
-            batches(&mut stream, &["JSON.SET doc $ 1", "SET a 1"]),
+            batches(&mut stream, &["BF.ADD doc 1", "SET a 1"]),
             [(lines(&["SELECT 0", "SET a 1"]), None)]
         );
         // The source has the key, be it of a type that is known or not.
@@ -695,7 +696,7 @@ mod tests {
     #[test]
     fn keys_of_databases_that_the_cluster_lacks_are_not_copied() {
         let mut stream = stream(None, None);
-        assert_eq!(batches(&mut stream, &["SELECT 17", "JSON.SET doc $ 1", "SET a 1"]), [(lines(&[]), None)]);
+        assert_eq!(batches(&mut stream, &["SELECT 17", "BF.ADD doc 1", "SET a 1"]), [(lines(&[]), None)]);
         assert_eq!(stream.next_wanted(), None);
     }
 

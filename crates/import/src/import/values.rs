@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::postponed::released;
 use crate::{
-    commands::hyperloglog,
+    commands::{extensions, hyperloglog},
     dump::{Decoded, Elements},
     store::{
         objects::stream::{Entry, Group, Stream, StreamId},
@@ -36,6 +36,9 @@ pub(super) fn are_equal(source: &Decoded, cluster: &Decoded, cutoff: u64) -> boo
                 scores.get(member).is_some_and(|own| is_close(**own, *score))
             };
             one.len() == other.len() && other.iter().zip(other_scores).all(has)
+        }
+        (Decoded::Extension(kind, one), Decoded::Extension(other_kind, other)) => {
+            kind == other_kind && extensions::are_equal(*kind, one, other)
         }
         (Decoded::Stream(one), Decoded::Stream(other)) => are_equal_streams(one, other),
         _ => false,

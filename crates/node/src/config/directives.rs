@@ -447,6 +447,7 @@ pub static DIRECTIVES: &[Directive] = &[
     number!("zset-max-listpack-value", size, limits.zset_max_listpack_value, 0..=MOST_ELEMENT)
         .known_as(&["zset-max-ziplist-value"]),
     number!("hll-sparse-max-bytes", size, limits.hll_sparse_max_bytes, 0..=MOST_SPARSE),
+    number!("json-max-document-size", size, limits.json_max_document_size, 1 << 10..=256 << 20),
     number!("stream-node-max-bytes", size, limits.stream_node_max_bytes, 0..=MOST_BLOCK),
     number!("stream-node-max-entries", integer, limits.stream_node_max_entries, 0..=MOST_ELEMENTS),
     number!("stream-idmp-duration", integer, limits.stream_idmp_duration, 1..=86_400),

@@ -47,7 +47,7 @@ impl Classes {
     pub const STREAM: Self = Self(1 << 10);
     /// A read has found nothing.
     pub const MISS: Self = Self(1 << 11);
-    /// Commands of modules, of which there are none.
+    /// Commands on JSON documents and Bloom filters.
     pub const MODULE: Self = Self(1 << 13);
     /// A key was created.
     pub const NEW: Self = Self(1 << 14);

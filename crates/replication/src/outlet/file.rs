@@ -9,15 +9,16 @@ use std::{
     io::{self, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::Path,
+    sync::Once,
     time::Duration,
 };
 
-use super::{FILE_UNREAD_LIMIT, Outlet, SIGN_NS, UNBOUNDED, mark};
+use super::{FILE_UNREAD_LIMIT, Outlet, SIGN_NS, UNBOUNDED, mark, translate::warn_of_extensions};
 use crate::{
-    commands::connection::REDIS_VERSION,
+    commands::{connection::REDIS_VERSION, extensions::is_portable},
     dump::rdb::Writer,
     scripting::Libraries,
-    store::{Shard, frozen::Step},
+    store::{Shard, Value, frozen::Step},
 };
 
 /// Bytes that are read from the disk at a time.
@@ -110,10 +111,10 @@ impl Outlet {
         }
         file.flush()?;
         if !wants.leaves_out_keys {
-            let wanted = self.shards.borrow().wanted();
+            let (wanted, warning) = (self.shards.borrow().wanted(), Once::new());
             for _ in 0..wanted {
                 let mut shard = self.next_copy(&mut file).await?;
-                self.write_shard(&mut file, &mut shard).await?;
+                self.write_shard(&mut file, &mut shard, &warning).await?;
                 self.shards.borrow_mut().note_written(&shard);
                 drop(shard);
                 self.pass_on();
@@ -142,10 +143,21 @@ impl Outlet {
     }
 
     /// Writes a shard at the pace of the server, also within a large value.
-    async fn write_shard(&self, file: &mut Writer<impl Write>, shard: &mut Shard) -> io::Result<()> {
+    async fn write_shard(
+        &self,
+        file: &mut Writer<impl Write>,
+        shard: &mut Shard,
+        warning: &Once,
+    ) -> io::Result<()> {
         // Nothing has expired before its primary says so.
         let (freeze, now) = (shard.freeze(), 0);
-        while shard.read_frozen(&freeze, |_, key| file.part(key, now)) == Step::More {
+        let is_sent = |value: Value<'_>| {
+            if value.parts() > 0 {
+                warning.call_once(warn_of_extensions);
+            }
+            is_portable(value.kind())
+        };
+        while shard.read_frozen(&freeze, |_, key| !is_sent(key.value) || file.part(key, now)) == Step::More {
             if file.is_full() {
                 file.flush()?;
                 self.until_read(FILE_UNREAD_LIMIT).await;

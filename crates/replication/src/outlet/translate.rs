@@ -10,6 +10,7 @@
 //! | `stream.trimmed` | `XDEL` |
 //! | `stream.released` | a script that runs `XNACK`, or else gives the entry to a consumer with an empty name |
 //! | `stream.idmp`, `stream.idmp.record` | a script that runs `XCFGSET` or `XIDMPRECORD` if the server knows it |
+//! | `extension.load`, `extension.edit` | the command of a module, or nothing if the type is not portable |
 //! | `transaction.install` | the commands that were staged for the key |
 //! | other notes on transactions | nothing |
 //!
@@ -17,7 +18,10 @@
 //! begin anew. So it has when the slot rule changes: a key may then be in another shard than before, and the order of writes
 //! in different shards is not known.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Once},
+};
 
 use ringfort_cluster::{SLOTS, ShardId};
 use ringfort_protocol::{Args, Span};
@@ -27,7 +31,7 @@ use super::{
     stream::{Group, Stream},
 };
 use crate::{
-    commands::{rebuild, resolve_effect, stream_extensions},
+    commands::{extensions, rebuild, resolve_effect, stream_extensions},
     node::Node,
     replication::apply::{Applier, parse},
     scripting::Libraries,
@@ -58,6 +62,13 @@ const RELEASE: &[u8] = b"local g,i,n=unpack(ARGV) \
 /// How many fields one script gets: Lua can pass some thousand arguments.
 const FIELDS_AT_ONCE: usize = 1000;
 
+/// Says what becomes of the types that are modules in Redis.
+pub(super) fn warn_of_extensions() {
+    tracing::warn!(
+        "an external replica or RDB file needs the JSON module for documents, and gets no Bloom filters"
+    );
+}
+
 /// Translates records.
 pub(super) struct Translator {
     node: Arc<Node>,
@@ -69,6 +80,7 @@ pub(super) struct Translator {
     shard: ShardId,
     /// The records that open transactions have staged, by shard and transaction id.
     staged: HashMap<(ShardId, Vec<u8>), Vec<u8>>,
+    warning: Once,
 }
 
 impl Translator {
@@ -80,6 +92,7 @@ impl Translator {
             scratch: None,
             shard: ShardId(0),
             staged: HashMap::new(),
+            warning: Once::new(),
         }
     }
 
@@ -174,6 +187,10 @@ impl Translator {
                 let options = [&b"IDMP-DURATION"[..], args.at(2), b"IDMP-MAXSIZE", args.at(3)];
                 self.group
                     .add(db, &[&[b"EVAL", IF_KNOWN, b"1", args.at(1), b"XCFGSET"][..], &options].concat());
+            }
+            (b"extension.load" | b"extension.edit", _) => {
+                self.warning.call_once(warn_of_extensions);
+                extensions::to_command(args).iter().for_each(|command| self.group.add(db, command));
             }
             (b"transaction.staged", 3) => {
                 self.staged.entry((self.shard, args.at(1).to_vec())).or_default().extend(args.at(2));

@@ -43,6 +43,8 @@ impl Fingerprint {
             hash.each_dated(|field, value, deadline| all.add((Text(field), Text(value), deadline)));
         } else if let Some(zset) = ZSetRef::of(value) {
             zset.each(0..zset.len(), false, |member, score| all.add((member, score.to_bits())));
+        } else if value.parts() > 0 {
+            (0..value.parts()).for_each(|index| all.add((index, value.part(index))));
         } else {
             all.add_stream(Stream::of(value).expect("every type has a fingerprint"));
         }

@@ -3,11 +3,11 @@
 use ringfort_protocol::number::{parse_f64, parse_i64};
 
 use super::{
-    Elements, Error, NEWEST, REDIS_7_4, intset, listpack, open, stream, template, types,
+    Elements, Error, NEWEST, REDIS_7_4, intset, listpack, module, open, stream, template, types,
     wire::{Reader, deadline},
     ziplist, zipmap,
 };
-use crate::store::objects::stream::Stream;
+use crate::store::{Kind, objects::stream::Stream};
 
 /// The value of a payload. Lists, sets, hashes and sorted sets are never empty, and the last three hold no member or
 /// field twice.
@@ -26,6 +26,8 @@ pub enum Decoded {
     ZSet(Elements, Vec<f64>),
     /// A stream, in the form in which the store keeps it.
     Stream(Box<Stream>),
+    /// The parts of an [extension](crate::store::extension), which only its type can check.
+    Extension(Kind, Elements),
 }
 
 /// Decodes a payload, and refuses one with a string longer than `longest` bytes. Bytes after the value are ignored, as
@@ -44,6 +46,9 @@ pub fn decode(payload: &[u8], longest: usize) -> Result<Decoded, Error> {
             // The soonest deadline comes first, for readers that want no other. Here each field's own deadline is read.
             let _: [u8; 8] = reader.array()?;
             with_deadlines(&blob(&mut reader, listpack::decode)?)?
+        }
+        types::MODULE_2 => {
+            module::decode(&mut reader).map(|(kind, parts)| Decoded::Extension(kind, parts))?
         }
         types::ZSET => scored(&mut reader, Reader::double_text)?,
         types::ZSET_2 => scored(&mut reader, Reader::double)?,
@@ -180,7 +185,7 @@ fn with_scores(elements: &Elements) -> Result<Decoded, Error> {
 impl Decoded {
     fn check(&self) -> Result<(), Error> {
         let is_sound = match self {
-            Self::Str(_) | Self::Stream(_) => true,
+            Self::Str(_) | Self::Stream(_) | Self::Extension(..) => true,
             Self::List(elements) => !elements.is_empty(),
             Self::Set(members) | Self::ZSet(members, _) => {
                 !members.is_empty() && are_different(members.iter())

@@ -4,7 +4,7 @@
 //! Large values can be encoded part by part: [`begin`], then [`go_on`] until nothing is left.
 
 use super::{
-    VALKEY_9, VERSION, intset, listpack, seal,
+    VALKEY_9, VERSION, intset, listpack, module, seal,
     stream::{self, GroupCursor},
     types,
     wire::{put_len, put_string},
@@ -103,6 +103,8 @@ pub(super) enum Rest {
     Blocks(StreamId),
     /// The groups of a stream from this point on.
     Groups(GroupCursor),
+    /// The parts of an extension from this one on.
+    Parts(usize),
 }
 
 /// Appends a value without its type, and returns the type. Fields that have expired at `now` are left out; `None` if
@@ -139,6 +141,9 @@ pub(super) fn begin(source: Source<'_>, fields: Fields, out: &mut Vec<u8>) -> Op
         let (len, _) = source.live_fields(value);
         return (len > 0).then(|| hash(value, len, fields, out));
     }
+    if module::put_type(out, value.kind()).is_some() {
+        return Some((types::MODULE_2, Rest::Parts(0)));
+    }
     match Stream::of(value) {
         Some(value) => {
             put_len(out, value.blocks().len());
@@ -161,6 +166,7 @@ pub(super) fn go_on(source: Source<'_>, fields: Fields, rest: Rest, out: &mut Ve
             }
             if end < len { Rest::Bytes(end) } else { Rest::Nothing }
         }
+        (Rest::Parts(index), value) => module::put_part(out, value, index).map_or(Rest::Nothing, Rest::Parts),
         (Rest::Nodes(from), value) => ListRef::of(value).map_or(Rest::Nothing, |list| nodes(list, from, out)),
         (Rest::Hashes(from), Value::Big(Object::Set(set))) => elements(from, out, |from, out| {
             let put = |member: &[u8]| put_string(out, member);

@@ -1,9 +1,6 @@
 //! Types of other servers whose values cannot be had here. What is said of them goes to those who move their data.
 
-use super::{types, wire::Reader};
-
-/// The letters of a module's name, 6 bits each.
-const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+use super::{module, types, wire::Reader};
 
 /// Why there are no values of the type [`types::ARRAY`].
 pub(super) const ARRAY: &str = "its type, array, is not supported";
@@ -15,15 +12,9 @@ pub(super) const PATH_HASH: &str = "its type, path hash, is not supported";
 pub fn foreign_type(payload: &[u8]) -> Option<String> {
     let mut reader = Reader::new(payload, usize::MAX);
     match reader.byte().ok()? {
-        types::MODULE_2 => Some(of_module(reader.len().ok()?)),
+        types::MODULE_2 => module::kind_of(reader.len().ok()?).err(),
         types::ARRAY => Some(ARRAY.into()),
         types::PATH_HASH => Some(PATH_HASH.into()),
         _ => None,
     }
-}
-
-/// Says the same of a module's type. Files know it by a number: nine letters, then ten bits for its version.
-pub(super) fn of_module(number: u64) -> String {
-    let letter = |place: u32| char::from(LETTERS[(number >> (10 + 6 * place) & 63) as usize]);
-    format!("its type, {}, belongs to a module", (0..9).rev().map(letter).collect::<String>())
 }

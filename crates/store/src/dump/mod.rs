@@ -17,6 +17,7 @@
 //! | [`template`] | hashes whose field names are stored apart |
 //! | [`stream`] | streams |
 //! | [`mod@encode`], [`mod@decode`] | values |
+//! | [`module`] | JSON documents and Bloom filters |
 //! | [`foreign`] | types that only others have |
 //! | [`mod@later`] | hashes whose fields get more time |
 //! | [`rdb`] | files of a whole keyspace |
@@ -32,6 +33,7 @@ mod later;
 mod listpack;
 mod lzf;
 pub mod manifest;
+mod module;
 pub mod rdb;
 mod stream;
 mod template;

@@ -176,7 +176,9 @@ fn every_type_is_read() {
                 | Decoded::Hash(found, _)
                 | Decoded::ZSet(found, _),
             ) => found,
-            Ok(Decoded::Stream(_)) => panic!("a stream: {}", body.escape_ascii()),
+            Ok(Decoded::Stream(_) | Decoded::Extension(..)) => {
+                panic!("another type: {}", body.escape_ascii())
+            }
             Err(error) => panic!("{error}: {}", body.escape_ascii()),
         };
         assert!(found.iter().eq(expected.iter().copied()), "{}: {found:?}", body.escape_ascii());

@@ -133,6 +133,11 @@ impl<'a> Db<'a> {
         self.lengths?.get(key.bytes).copied()
     }
 
+    /// The bytes that all entries of the node may take, if that is known.
+    pub fn capacity(&self) -> Option<u64> {
+        self.locked.shards[0].core.admission.capacity()
+    }
+
     /// How it marks the keys that are used.
     pub fn access(&self) -> Access {
         self.access

@@ -17,6 +17,7 @@ mod entry;
 pub mod evict;
 pub mod eviction;
 mod expiry;
+pub mod extension;
 pub mod feed;
 pub mod fills;
 mod freshness;
@@ -432,6 +433,7 @@ impl Store {
 
     /// Sets how many bytes entries may take; `None` means no limit. Call it some times a second.
     pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.admission.set_capacity(bytes);
         // The estimate follows only the keys of primaries, which have the memory that the replicas leave.
         let for_primaries = bytes.map(|bytes| bytes.saturating_sub(self.used_by_copies() as u64));
         self.outlook.set_size(self.outlines.keys(), for_primaries);

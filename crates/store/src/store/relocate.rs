@@ -60,6 +60,11 @@ pub(super) fn object(object: &mut Box<Object>, part: u128) -> Option<u128> {
         Object::Set(set) => set.relocate(index?),
         Object::Hash(hash) => hash.relocate(index?),
         Object::ZSet(zset) => zset.relocate(index?),
+        Object::Extension(value) => {
+            let bytes = value.heap_bytes();
+            by_cloning(value, bytes);
+            false
+        }
         Object::Stream(stream) => {
             let next = stream.relocate(StreamId::from_be_bytes(part.to_be_bytes()))?;
             return Some(u128::from_be_bytes(next.to_be_bytes()));

@@ -74,6 +74,8 @@ pub(super) fn rank(clock: u32, now: u32, bytes: Option<usize>) -> u64 {
 /// What the shards of a node share for these policies.
 #[derive(Debug)]
 pub struct Admission {
+    /// The bytes that the entries of the node may take; 0 without a limit.
+    capacity: AtomicU64,
     /// In ticks, with a fraction of [`FRACTION`] bits. Only the published part counts, so no thread is ahead of another.
     time: Sum<{ 1 << FRACTION }>,
     ghost: ArcSwap<Vec<AtomicU64>>,
@@ -86,11 +88,25 @@ impl Default for Admission {
     fn default() -> Self {
         let time = Sum::default();
         time.add(1 << FRACTION);
-        Self { time, ghost: ArcSwap::default(), moments: Mutex::default(), is_short: AtomicBool::new(false) }
+        Self {
+            capacity: AtomicU64::new(0),
+            time,
+            ghost: ArcSwap::default(),
+            moments: Mutex::default(),
+            is_short: AtomicBool::new(false),
+        }
     }
 }
 
 impl Admission {
+    pub(super) fn set_capacity(&self, bytes: Option<u64>) {
+        self.capacity.store(bytes.unwrap_or(0), Relaxed);
+    }
+
+    pub(super) fn capacity(&self) -> Option<u64> {
+        Some(self.capacity.load(Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
     /// Notes whether memory is short: near its limit, or beyond.
     pub fn set_short(&self, is_short: bool) {
         self.is_short.store(is_short, Relaxed);

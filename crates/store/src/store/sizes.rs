@@ -49,7 +49,7 @@ impl SizeClass {
 
 fn packed_length(encoding: Encoding, bytes: &[u8]) -> usize {
     match encoding {
-        Encoding::Str => bytes.len(),
+        Encoding::Str | Encoding::Json => bytes.len(),
         Encoding::IntSet => intset::len(bytes),
         Encoding::List | Encoding::Set => packed::count(bytes),
         Encoding::Hash | Encoding::ZSet => packed::count(bytes) / 2,
@@ -64,6 +64,7 @@ fn object_length(object: &Object) -> u64 {
         Object::Hash(hash) => hash.len() as u64,
         Object::ZSet(zset) => zset.len() as u64,
         Object::Stream(stream) => stream.len(),
+        Object::Extension(value) => value.length(),
     }
 }
 

@@ -8,7 +8,10 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use ringfort_protocol::number::parse_i64;
 
-use super::objects::{hash::Hash, list::List, set::Set, stream::Stream, zset::ZSet};
+use super::{
+    extension::Extension,
+    objects::{hash::Hash, list::List, set::Set, stream::Stream, zset::ZSet},
+};
 
 /// Strings up to this many bytes lie beside their key; longer ones have memory of their own, which the output may share.
 pub const INLINE_STRING: usize = 2 << 10;
@@ -28,6 +31,10 @@ pub enum Kind {
     ZSet,
     /// A stream.
     Stream,
+    /// A JSON document.
+    Json,
+    /// A Bloom filter.
+    Bloom,
 }
 
 impl Kind {
@@ -40,6 +47,8 @@ impl Kind {
             Self::Hash => "hash",
             Self::ZSet => "zset",
             Self::Stream => "stream",
+            Self::Json => "ReJSON-RL",
+            Self::Bloom => "MBbloom--",
         }
     }
 }
@@ -60,6 +69,8 @@ pub enum Encoding {
     Hash = 4,
     /// A packed sequence of member, score, member, score… ordered by score and member.
     ZSet = 5,
+    /// The compact text of a JSON document.
+    Json = 6,
 }
 
 impl Encoding {
@@ -71,6 +82,7 @@ impl Encoding {
             Self::IntSet | Self::Set => Kind::Set,
             Self::Hash => Kind::Hash,
             Self::ZSet => Kind::ZSet,
+            Self::Json => Kind::Json,
         }
     }
 
@@ -81,7 +93,8 @@ impl Encoding {
             2 => Self::IntSet,
             3 => Self::Set,
             4 => Self::Hash,
-            _ => Self::ZSet,
+            5 => Self::ZSet,
+            _ => Self::Json,
         }
     }
 }
@@ -124,11 +137,11 @@ impl<'s> Value<'s> {
         match self {
             Self::Str(bytes) if parse_i64(bytes).is_some() => "int",
             Self::Str(bytes) if bytes.len() <= EMBEDDED => "embstr",
-            Self::Str(_) | Self::Shared(_) => "raw",
+            Self::Str(_) | Self::Shared(_) | Self::Packed(Encoding::Json, _) => "raw",
             Self::Packed(Encoding::IntSet, _) => "intset",
             Self::Packed(..) => "listpack",
             Self::Big(object) => match object {
-                Object::Str(_) => "raw",
+                Object::Str(_) | Object::Extension(_) => "raw",
                 Object::List(_) => "quicklist",
                 Object::Set(_) | Object::Hash(_) => "hashtable",
                 Object::ZSet(_) => "skiplist",
@@ -162,6 +175,8 @@ pub enum Object {
     ZSet(ZSet),
     /// A stream, which has this form only.
     Stream(Box<Stream>),
+    /// A value of a type that another crate implements.
+    Extension(Box<dyn Extension>),
 }
 
 impl Object {
@@ -174,6 +189,7 @@ impl Object {
             Self::Hash(_) => Kind::Hash,
             Self::ZSet(_) => Kind::ZSet,
             Self::Stream(_) => Kind::Stream,
+            Self::Extension(value) => value.kind(),
         }
     }
 
@@ -186,6 +202,7 @@ impl Object {
             Self::Hash(hash) => hash.heap_bytes(),
             Self::ZSet(zset) => zset.heap_bytes(),
             Self::Stream(stream) => stream.heap_bytes(),
+            Self::Extension(value) => value.heap_bytes(),
         }
     }
 

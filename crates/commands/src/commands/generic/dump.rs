@@ -1,10 +1,12 @@
 //! DUMP and RESTORE: values in Redis' own format, which other servers read, too.
 
+use ringfort_cluster::codec;
 use ringfort_protocol::Args;
 
 use crate::{
     commands::{
-        Acl, Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec, Limits, Run, hashes, lists,
+        Acl, Command, CommandError, Cx, Done, Flags, KeyFlags, KeySpec, Limits, Run, extensions, hashes,
+        lists,
         parse::{integer, is},
         sets, zsets,
     },
@@ -120,6 +122,7 @@ impl Options {
 fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let options = Options::parse(args.slice(4..))?;
     let (now, limits, payload) = (cx.db.now, cx.limits, args.at(3));
+    let has_extensions = cx.require_format(codec::EXTENSIONS);
     let mut edit = cx.db.edit(cx.keys[0]);
     let was = edit.value().is_some();
     if was && !options.replace {
@@ -128,6 +131,12 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let deadline = options.deadline(args.at(2), now)?;
     let decoded = dump::decode(payload, limits.proto_max_bulk_len)
         .map_err(|error| CommandError::made(error.to_string()))?;
+    let extension = match &decoded {
+        Decoded::Extension(kind, parts) => {
+            Some(has_extensions.and_then(|()| extensions::assemble(*kind, parts))?)
+        }
+        _ => None,
+    };
     let key = edit.key().bytes;
     edit.remove();
     cx.out.ok();
@@ -137,7 +146,10 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
         }
         return Ok(if was { Done::Logged } else { Done::Unchanged });
     }
-    put(&mut edit, decoded, limits);
+    match extension {
+        Some(value) => edit.put_extension(value),
+        None => put(&mut edit, decoded, limits),
+    }
     edit.set_deadline(deadline);
     let (mut time, mut number) = (itoa::Buffer::new(), itoa::Buffer::new());
     let time = time.format(deadline.unwrap_or(0)).as_bytes();
@@ -174,6 +186,7 @@ fn put(edit: &mut Edit<'_, '_>, decoded: Decoded, limits: &Limits) {
                 edit::hash::set_deadline(edit, field, deadline, &hashes::hash_limits(limits));
             }
         }
+        Decoded::Extension(..) => unreachable!("an extension is assembled before its key changes"),
         Decoded::Stream(stream) => {
             edit.put_object(Object::Stream(stream), None);
         }

@@ -10,7 +10,7 @@ mod part;
 use ringfort_protocol::number;
 
 pub use self::part::next_part;
-use super::streams;
+use super::{extensions, streams};
 use crate::store::{
     Value,
     log::put_record,
@@ -48,6 +48,8 @@ pub fn rebuild(key: &[u8], value: Value<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         chunk.end();
     } else if let Some(stream) = Stream::of(value) {
         streams::restore::rebuild(key, stream, emit);
+    } else {
+        (0..value.parts()).for_each(|index| extensions::emit_part(key, value, index, emit));
     }
 }
 

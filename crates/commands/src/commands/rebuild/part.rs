@@ -3,7 +3,7 @@
 
 use super::{CHUNK_BYTES, CHUNK_ELEMENTS, Chunk, field_deadlines, rebuild};
 use crate::{
-    commands::streams::restore,
+    commands::{extensions, streams::restore},
     store::{
         Object, Value,
         copy::Sent,
@@ -54,6 +54,11 @@ pub fn next_part(key: &[u8], value: Value<'_>, sent: &mut Sent, emit: &mut dyn F
             put(*from, &bytes[*from..end]);
             *from = end;
             end < bytes.len()
+        }
+        (value, Sent::Parts(sent)) => {
+            extensions::emit_part(key, value, *sent, emit);
+            *sent += 1;
+            *sent < value.parts()
         }
         (value, Sent::Head(sent)) => {
             let Some(list) = ListRef::of(value) else { return false };
@@ -120,7 +125,7 @@ fn next_elements(key: &[u8], object: &Object, from: u32, emit: &mut dyn FnMut(&[
             chunk.end();
             next
         }
-        Object::Str(_) | Object::List(_) | Object::Stream(_) => {
+        Object::Str(_) | Object::List(_) | Object::Stream(_) | Object::Extension(_) => {
             rebuild(key, Value::Big(object), emit);
             None
         }

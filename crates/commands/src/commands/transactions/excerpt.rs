@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::Call;
 use crate::{
-    commands::{KeyFlags, parse, rebuild},
+    commands::{KeyFlags, extensions, parse, rebuild},
     store::{
         Kind, Value,
         copy::{Part, Sent},
@@ -236,6 +236,7 @@ impl Stored<'_> {
                 Kind::Hash => add(&[b"HSET", name, b"", b""]),
                 Kind::ZSet => add(&[b"ZADD", name, b"0", b""]),
                 Kind::Stream => add(&[b"XADD", name, b"1-1", b"", b""]),
+                kind => extensions::emit_stub(name, kind, &mut add),
             },
         }
     }

@@ -18,6 +18,8 @@ pub(in crate::router) struct Layout {
     stride: usize,
     /// How many words each key has, itself included.
     words: usize,
+    /// How many words follow the last key. They belong to each.
+    trailing: usize,
 }
 
 impl Layout {
@@ -29,19 +31,21 @@ impl Layout {
         let (args, spec) = (request.args, request.command.keys.first());
         if gather.is_of_streams() {
             let first = spec.and_then(|spec| spec.indices(args).next()).ok_or(CommandError::Syntax)?;
-            let layout = Self { first, step: 1, stride: keys, words: 2 };
+            let layout = Self { first, step: 1, stride: keys, words: 2, trailing: 0 };
             return if args.len() == first + 2 * keys {
                 Ok(layout)
             } else {
                 Err(unbalanced(!matches!(gather, Gather::Streams)))
             };
         }
-        let step = match spec.map(|spec| spec.find) {
-            Some(Find::Range { step, .. }) => usize::from(step),
-            _ => 1,
+        let (step, trailing) = match spec.map(|spec| spec.find) {
+            Some(Find::Range { step, last, .. }) => {
+                (usize::from(step), usize::try_from(-1 - last).unwrap_or(0))
+            }
+            _ => (1, 0),
         };
         match (args.len() - 1).is_multiple_of(step) {
-            true => Ok(Self { first: 1, step, stride: 1, words: step }),
+            true => Ok(Self { first: 1, step, stride: 1, words: step, trailing }),
             false => Err(CommandError::Arity(request.command.name.into())),
         }
     }
@@ -56,6 +60,7 @@ impl Layout {
         } else {
             (0..self.words).for_each(|word| keys.iter().for_each(|key| push(*key, word)));
         }
+        args.slice(args.len() - self.trailing..).iter().for_each(|word| part.push(word));
         part
     }
 }

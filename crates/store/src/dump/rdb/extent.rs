@@ -106,6 +106,8 @@ impl<'a, R: Read> Copier<'a, R> {
             | types::ZSET_LISTPACK
             | types::SET_LISTPACK => self.text(),
             types::LIST | types::SET | types::LIST_QUICKLIST => self.times(Self::text),
+            // The caller has copied the number of the type.
+            types::MODULE_2 => self.module_data(),
             types::HASH => self.times(|this| this.texts(2)),
             types::ZSET => self.times(|this| {
                 this.text()?;

@@ -9,7 +9,9 @@ use super::{
     marks,
     templates::Templates,
 };
-use crate::dump::{NEWEST, NEWEST_VALKEY, REDIS_7_4, VALKEY_9, VERSION, foreign, seal, stream, types, wire};
+use crate::dump::{
+    NEWEST, NEWEST_VALKEY, REDIS_7_4, VALKEY_9, VERSION, foreign, module, seal, stream, types, wire,
+};
 
 /// Bytes of a key that an error shows.
 const NAME_SHOWN: usize = 100;
@@ -220,11 +222,6 @@ impl<R: Read> Reader<R> {
             seal(&mut payload, VERSION);
             return Ok(Item::Key(Key { db, name, deadline, value: Value::Payload(payload) }));
         }
-        if kind == types::MODULE_2 {
-            let module = self.len()?;
-            self.copier().module_data()?;
-            return Ok(Item::Foreign { db, name, why: foreign::of_module(module) });
-        }
         if kind == types::ARRAY {
             self.copier().array()?;
             return Ok(Item::Foreign { db, name, why: foreign::ARRAY.into() });
@@ -234,6 +231,12 @@ impl<R: Read> Reader<R> {
         }
         let mut payload = vec![kind];
         let mut copier = Copier::new(&mut self.input, &mut payload);
+        if kind == types::MODULE_2
+            && let Err(why) = module::kind_of(copier.len()?)
+        {
+            copier.module_data()?;
+            return Ok(Item::Foreign { db, name, why });
+        }
         let is_known = copier.value(kind)?;
         if copier.is_too_long {
             return Ok(Item::Foreign { db, name, why: "its value has more than 4 GiB".into() });

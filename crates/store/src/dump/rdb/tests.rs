@@ -163,9 +163,9 @@ fn only_known_versions_are_read() {
 
 #[test]
 fn values_of_modules_are_passed_over_and_named() {
-    // `ReJSON-RL`, version 3, with an integer, a double and a string.
+    // `TSDB-TYPE`, version 3, with an integer, a double and a string.
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let number = b"ReJSON-RL".iter().fold(0_u64, |number, letter| {
+    let number = b"TSDB-TYPE".iter().fold(0_u64, |number, letter| {
         number << 6 | letters.iter().position(|other| other == letter).unwrap() as u64
     });
     let module = [&[0x81][..], &(number << 10 | 3).to_be_bytes()].concat();
@@ -183,7 +183,7 @@ fn values_of_modules_are_passed_over_and_named() {
     let items = items(&framed(b"REDIS0012", &content)).unwrap();
     assert_eq!(
         items[0],
-        Item::Foreign { db: 0, name: b"j".to_vec(), why: "its type, ReJSON-RL, belongs to a module".into() }
+        Item::Foreign { db: 0, name: b"j".to_vec(), why: "its type, TSDB-TYPE, belongs to a module".into() }
     );
     assert!(matches!(&items[1], Item::Key(key) if key.name == b"k"));
 }

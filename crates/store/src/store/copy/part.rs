@@ -76,6 +76,8 @@ pub enum Sent {
     PendingBefore(StreamId),
     /// Of a string: this many of the first bytes.
     Bytes(usize),
+    /// Of an [extension](crate::store::extension): this many parts.
+    Parts(usize),
 }
 
 impl Sent {
@@ -84,6 +86,7 @@ impl Sent {
         match value {
             Value::Big(Object::Stream(_)) => Self::Before(StreamId::MIN),
             Value::Shared(_) => Self::Bytes(0),
+            value if value.parts() > 0 => Self::Parts(0),
             value if ListRef::of(value).is_some() => Self::Head(0),
             _ => Self::Below(0),
         }
@@ -159,6 +162,7 @@ impl Part {
                 *sent = sent.saturating_sub(effect.count() / 3 * 8);
                 Some(true)
             }
+            Sent::Parts(sent) if is_among(&[b"extension.edit"]) => Some(*sent > 0),
             Sent::Head(_) if is_among(&ON_LISTS) => Some(false),
             Sent::Head(_) if is_among(&[b"LINSERT"]) => Some(needs_insert),
             _ => None,

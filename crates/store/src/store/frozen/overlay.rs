@@ -29,14 +29,14 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// An empty overlay for a value; `None` for a type that is cheap to clone.
+    /// An empty overlay for a value; `None` for a type that is cloned instead.
     pub(super) fn new(object: &Object) -> Option<Self> {
         let (len, seed) = match object {
             Object::Str(bytes) => (bytes.len(), 0),
             Object::Set(set) => (set.len(), set.seed()),
             Object::Hash(hash) => (hash.len(), hash.seed()),
             Object::ZSet(zset) => (zset.len(), zset.seed()),
-            Object::List(_) | Object::Stream(_) => return None,
+            Object::List(_) | Object::Stream(_) | Object::Extension(_) => return None,
         };
         Some(Self {
             len,

@@ -1,0 +1,120 @@
+//! Parses paths: it rewrites the dialect of Redis into RFC 9535, which `rsonpath-syntax` reads.
+
+use std::{iter::Peekable, str::Chars};
+
+use rsonpath_syntax::{JsonPathQuery, ParserBuilder, Segment};
+
+use crate::{Error, PATH_BYTES_LIMIT, quote};
+
+/// The RFC has no `=~`. So `a =~ b` becomes `a[MATCHES] == b`, with this name.
+pub(crate) const MATCHES: &str = "\0=~";
+
+/// The brackets and parentheses that may contain each other, and the operators `&&` and `||` in a path. Both take stack.
+const NESTING_LIMIT: usize = 16;
+const OPERATORS_LIMIT: usize = 512;
+
+/// A JSONPath such as `$.a[0]`, or a legacy path such as `.a[0]` or `a[0]`.
+#[derive(Debug)]
+pub struct Path {
+    /// `None` for the root.
+    query: Option<JsonPathQuery>,
+    is_legacy: bool,
+}
+
+impl Path {
+    /// Reads a path.
+    pub fn parse(text: &[u8]) -> Result<Self, Error> {
+        let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[' | ..=b' ', ..]);
+        if matches!(text, b"$" | b".") {
+            return Ok(Self { query: None, is_legacy });
+        }
+        if text.len() > PATH_BYTES_LIMIT {
+            return Err(Error::Path(format!("it has more than {PATH_BYTES_LIMIT} bytes")));
+        }
+        let text = str::from_utf8(text).map_err(|error| Error::Path(error.to_string()))?;
+        let root = if !is_legacy {
+            ""
+        } else if text.starts_with(['.', '[']) {
+            "$"
+        } else {
+            "$."
+        };
+        let query =
+            ParserBuilder::new().set_recursion_limit(None).build().parse(&standard(&[root, text].concat())?);
+        let query = query.map_err(|_| Error::Path(format!("syntax error in '{text:.100}'")))?;
+        Ok(Self { query: Some(query), is_legacy })
+    }
+
+    /// Whether commands reply with one result instead of an array.
+    pub fn is_legacy(&self) -> bool {
+        self.is_legacy
+    }
+
+    /// Whether it matches the whole document.
+    pub fn is_root(&self) -> bool {
+        self.segments().is_empty()
+    }
+
+    pub(crate) fn segments(&self) -> &[Segment] {
+        self.query.as_ref().map_or(&[], JsonPathQuery::segments)
+    }
+}
+
+/// Rewrites what only Redis allows: any name after a dot, a dot before a bracket, and `=~`.
+fn standard(path: &str) -> Result<String, Error> {
+    let (mut out, mut rest) = (String::with_capacity(2 * path.len()), path.chars().peekable());
+    let (mut depth, mut operator_chars) = (0_usize, 0);
+    while let Some(next) = rest.next() {
+        match next {
+            '"' | '\'' => copy_string(next, &mut rest, &mut out),
+            '=' if rest.next_if_eq(&'~').is_some() => {
+                push_name(MATCHES, &mut out);
+                out.push_str("==");
+            }
+            // All names end with a bracket by now, so a dot after a digit is a decimal point.
+            '.' if !out.ends_with(|last: char| last.is_ascii_digit()) => {
+                out.push_str(if rest.next_if_eq(&'.').is_some() { ".." } else { "" });
+                let ends = if depth == 0 { ".[]()" } else { ".[]()<>=!&|, \t\r\n" };
+                let name: String =
+                    std::iter::from_fn(|| rest.next_if(|next| !ends.contains(*next))).collect();
+                match name.trim_ascii_end() {
+                    "" if rest.peek() == Some(&'[') => {}
+                    "" => return Err(Error::Path("a name is missing".into())),
+                    "*" => out.push_str("[*]"),
+                    name => push_name(name, &mut out),
+                }
+            }
+            _ => out.push(next),
+        }
+        match next {
+            '[' | '(' => depth += 1,
+            ']' | ')' => depth = depth.saturating_sub(1),
+            '&' | '|' => operator_chars += 1,
+            _ => {}
+        }
+        if depth > NESTING_LIMIT || operator_chars > 2 * OPERATORS_LIMIT {
+            return Err(Error::Path(format!(
+                "it has over {NESTING_LIMIT} nested brackets or {OPERATORS_LIMIT} logical operators"
+            )));
+        }
+    }
+    Ok(out)
+}
+
+fn push_name(name: &str, out: &mut String) {
+    out.extend(["[", &String::from_utf8_lossy(&quote(name)), "]"]);
+}
+
+/// Copies a string literal. A backslash that begins no escape, as in the pattern `\d`, stands for itself.
+fn copy_string(delimiter: char, rest: &mut Peekable<Chars<'_>>, out: &mut String) {
+    out.push(delimiter);
+    while let Some(next) = rest.next() {
+        out.push(next);
+        match next {
+            '\\' => out
+                .push(rest.next_if(|next| *next == delimiter || r"\/bfnrtu".contains(*next)).unwrap_or('\\')),
+            _ if next == delimiter => return,
+            _ => {}
+        }
+    }
+}

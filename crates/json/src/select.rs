@@ -1,0 +1,281 @@
+//! Finds the values that a path matches. All work is charged to a budget, so no path can stall a node.
+
+use std::{cmp::Ordering, collections::BTreeMap};
+
+use regex_lite::{Regex, RegexBuilder};
+use rsonpath_syntax::{
+    Comparable, ComparisonExpr, ComparisonOp, Index, Literal, LogicalExpr, Segment, Selector,
+    SingularSegment, Slice, Step, TestExpr, num::JsonNumber,
+};
+use smallvec::SmallVec;
+
+use crate::{Error, Json, Number, PATH_STEPS_LIMIT, Path, Type, path::MATCHES, quote};
+
+/// The bytes that are scanned, compared or returned in one step.
+const BYTES_PER_STEP: usize = 16;
+
+/// The memory of a compiled pattern, and the steps that compiling it costs.
+const REGEX_BYTES_LIMIT: usize = 16 << 10;
+const REGEX_STEPS: usize = 1_000;
+
+/// The indices of the children that lead from the root to a value.
+pub(crate) type Location = SmallVec<[u32; 4]>;
+
+/// A value within a document.
+#[derive(Clone, Debug)]
+pub struct Match<'a> {
+    /// The value.
+    pub value: Json<'a>,
+    pub(crate) location: Location,
+}
+
+impl<'a> Match<'a> {
+    /// Its child with this index.
+    pub fn child(&self, index: usize) -> Option<Self> {
+        Some(self.with_child(index, self.value.child(index)?.1))
+    }
+
+    pub(crate) fn with_child(&self, index: usize, value: Json<'a>) -> Self {
+        Self { value, location: self.location.iter().copied().chain([index as u32]).collect() }
+    }
+}
+
+/// The work that one command may still do on a document.
+pub struct Budget<'a> {
+    pub(crate) root: Json<'a>,
+    steps: usize,
+    patterns: BTreeMap<String, Regex>,
+}
+
+impl<'a> Budget<'a> {
+    /// The whole budget for a document.
+    pub fn new(root: Json<'a>) -> Self {
+        Self { root, steps: PATH_STEPS_LIMIT + root.text_len(), patterns: BTreeMap::new() }
+    }
+
+    /// The matches of a path. Their sizes count too, which bounds whatever a command does with them.
+    pub fn select(&mut self, path: &Path) -> Result<Vec<Match<'a>>, Error> {
+        let matches = self.follow(path.segments(), self.root)?;
+        self.charge(matches.iter().map(|found| found.value.text_len()).sum())?;
+        Ok(matches)
+    }
+
+    /// Counts a step that reads this many bytes.
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.steps = self.steps.checked_sub(1 + bytes / BYTES_PER_STEP).ok_or(Error::TooCostly)?;
+        Ok(())
+    }
+
+    /// Counts a look at the children of a value.
+    pub(crate) fn open(&mut self, value: Json<'_>) -> Result<(), Error> {
+        self.charge(value.leaf().filter(|_| is_container(value)).map_or(0, <[u8]>::len))
+    }
+
+    pub(crate) fn follow(&mut self, segments: &[Segment], value: Json<'a>) -> Result<Vec<Match<'a>>, Error> {
+        let mut matches = vec![Match { value, location: Location::new() }];
+        for segment in segments {
+            self.charge(0)?;
+            for parent in std::mem::take(&mut matches) {
+                self.step(segment, &parent, &mut matches)?;
+            }
+        }
+        Ok(matches)
+    }
+
+    fn step(&mut self, segment: &Segment, parent: &Match<'a>, out: &mut Vec<Match<'a>>) -> Result<(), Error> {
+        for selector in segment.selectors().as_slice() {
+            self.apply(selector, parent, out)?;
+        }
+        if segment.is_descendant() {
+            for (index, (_, child)) in parent.value.children().enumerate() {
+                self.charge(0)?;
+                if is_container(child) {
+                    self.step(segment, &parent.with_child(index, child), out)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn apply(
+        &mut self,
+        selector: &Selector,
+        parent: &Match<'a>,
+        out: &mut Vec<Match<'a>>,
+    ) -> Result<(), Error> {
+        let value = parent.value;
+        self.open(value)?;
+        let mut add = |this: &mut Self, (index, child): (usize, Json<'a>)| {
+            out.push(parent.with_child(index, child));
+            if out.len() > PATH_STEPS_LIMIT {
+                Err(Error::TooCostly)
+            } else {
+                this.charge(4 * parent.location.len())
+            }
+        };
+        let mut children = value.children().map(|(_, child)| child).enumerate();
+        match selector {
+            Selector::Name(name) => {
+                self.member(value, name.unquoted())?.map_or(Ok(()), |child| add(self, child))
+            }
+            Selector::Index(index) => element(value, *index).map_or(Ok(()), |child| add(self, child)),
+            Selector::Wildcard => children.try_for_each(|child| add(self, child)),
+            Selector::Filter(filter) => children
+                .try_for_each(|child| if self.holds(filter, child.1)? { add(self, child) } else { Ok(()) }),
+            Selector::Slice(_) if value.kind() != Type::Array => Ok(()),
+            Selector::Slice(slice) => {
+                // Text has no random access.
+                let scanned: Vec<_> = children.take_while(|_| value.leaf().is_some()).collect();
+                let child = |index: usize| {
+                    scanned.get(index).copied().or_else(|| Some((index, value.child(index)?.1)))
+                };
+                indices(slice, value.count()).filter_map(child).try_for_each(|child| add(self, child))
+            }
+        }
+    }
+
+    fn member(&mut self, value: Json<'a>, name: &str) -> Result<Option<(usize, Json<'a>)>, Error> {
+        if value.kind() != Type::Object {
+            return Ok(None);
+        }
+        self.charge(name.len())?;
+        Ok(value.member(&quote(name)))
+    }
+
+    fn holds(&mut self, filter: &LogicalExpr, current: Json<'a>) -> Result<bool, Error> {
+        Ok(match filter {
+            LogicalExpr::Or(one, other) => self.holds(one, current)? || self.holds(other, current)?,
+            LogicalExpr::And(one, other) => self.holds(one, current)? && self.holds(other, current)?,
+            LogicalExpr::Not(inner) => !self.holds(inner, current)?,
+            LogicalExpr::Comparison(comparison) => self.compare(comparison, current)?,
+            LogicalExpr::Test(test) => {
+                self.charge(0)?;
+                let (query, start) = match test {
+                    TestExpr::Relative(query) => (query, current),
+                    TestExpr::Absolute(query) => (query, self.root),
+                };
+                !self.follow(query.segments(), start)?.is_empty()
+            }
+        })
+    }
+
+    #[inline(never)]
+    fn compare(&mut self, comparison: &ComparisonExpr, current: Json<'a>) -> Result<bool, Error> {
+        let (mut left_text, mut right_text) = (Vec::new(), Vec::new());
+        let (left, is_pattern) = self.operand(comparison.lhs(), current, &mut left_text)?;
+        let (right, _) = self.operand(comparison.rhs(), current, &mut right_text)?;
+        self.charge([left, right].into_iter().flatten().map(Json::text_len).sum())?;
+        if is_pattern {
+            let strings = left.and_then(Json::string).zip(right.and_then(Json::string));
+            return strings.map_or(Ok(false), |(text, pattern)| self.is_match(&text, &pattern));
+        }
+        let order = match (left, right) {
+            (Some(left), Some(right)) => order(left, right),
+            _ => left.or(right).is_none().then_some(Ordering::Equal),
+        };
+        Ok(match comparison.op() {
+            ComparisonOp::EqualTo => order.is_some_and(Ordering::is_eq),
+            ComparisonOp::NotEqualTo => order.is_none_or(Ordering::is_ne),
+            ComparisonOp::LessThan => order.is_some_and(Ordering::is_lt),
+            ComparisonOp::LesserOrEqualTo => order.is_some_and(Ordering::is_le),
+            ComparisonOp::GreaterThan => order.is_some_and(Ordering::is_gt),
+            ComparisonOp::GreaterOrEqualTo => order.is_some_and(Ordering::is_ge),
+        })
+    }
+
+    /// One side of a comparison, and whether `=~` follows it. A literal is written to `text`.
+    fn operand<'t>(
+        &mut self,
+        side: &Comparable,
+        current: Json<'a>,
+        text: &'t mut Vec<u8>,
+    ) -> Result<(Option<Json<'t>>, bool), Error>
+    where
+        'a: 't,
+    {
+        let (query, mut value) = match side {
+            Comparable::RelativeSingularQuery(query) => (query, Some(current)),
+            Comparable::AbsoluteSingularQuery(query) => (query, Some(self.root)),
+            Comparable::Literal(literal) => {
+                *text = match literal {
+                    Literal::String(string) => quote(string.unquoted()),
+                    Literal::Number(JsonNumber::Int(integer)) => integer.as_i64().to_string().into(),
+                    Literal::Number(JsonNumber::Float(float)) => {
+                        Number::Float(float.as_f64()).to_string().into()
+                    }
+                    Literal::Bool(truth) => truth.to_string().into(),
+                    Literal::Null => b"null".into(),
+                };
+                return Ok((Some(Json::stored(text)), false));
+            }
+        };
+        for segment in query.segments() {
+            let parent = value.unwrap_or(Json::stored(b"null"));
+            self.open(parent)?;
+            let child = match segment {
+                SingularSegment::Name(name) if name.unquoted() == MATCHES => return Ok((value, true)),
+                SingularSegment::Name(name) => self.member(parent, name.unquoted())?,
+                SingularSegment::Index(index) => element(parent, *index),
+            };
+            value = child.map(|(_, child)| child);
+        }
+        Ok((value, false))
+    }
+
+    fn is_match(&mut self, text: &str, pattern: &str) -> Result<bool, Error> {
+        // The time per byte grows with the compiled size, which only a counted repetition lifts above the pattern's length.
+        let counts = pattern.split('{').skip(1).filter_map(|rest| {
+            rest.split('}').next()?.split(',').filter_map(|count| count.trim().parse::<usize>().ok()).max()
+        });
+        let states = counts.fold(pattern.len(), |states, count| states.saturating_mul(count.max(1))).min(512);
+        self.charge(text.len() * states.max(BYTES_PER_STEP) / 2)?;
+        if !self.patterns.contains_key(pattern) {
+            self.charge((REGEX_STEPS + pattern.len()) * BYTES_PER_STEP)?;
+            let regex = RegexBuilder::new(pattern).size_limit(REGEX_BYTES_LIMIT).build();
+            self.patterns.insert(
+                pattern.into(),
+                regex.map_err(|why| Error::Path(format!("pattern '{pattern:.100}': {why}")))?,
+            );
+        }
+        Ok(self.patterns[pattern].is_match(text))
+    }
+}
+
+fn is_container(value: Json<'_>) -> bool {
+    matches!(value.kind(), Type::Array | Type::Object)
+}
+
+/// Only numbers and strings have an order; other values are equal or not comparable.
+fn order(left: Json<'_>, right: Json<'_>) -> Option<Ordering> {
+    match left.kind() {
+        Type::Number => Some(left.number()?.compare(right.number()?)),
+        Type::String => Some(left.string()?.cmp(&right.string()?)),
+        _ => left.equals(right).then_some(Ordering::Equal),
+    }
+}
+
+/// An index from the start, which may lie outside the array.
+fn position(index: Index, len: usize) -> i64 {
+    match index {
+        Index::FromStart(index) => index.as_u64() as i64,
+        Index::FromEnd(index) => len as i64 - index.as_u64() as i64,
+    }
+}
+
+fn element(array: Json<'_>, index: Index) -> Option<(usize, Json<'_>)> {
+    let len = (array.kind() == Type::Array).then(|| array.count())?;
+    let index = position(index, len).try_into().ok()?;
+    Some((index, array.child(index)?.1))
+}
+
+fn indices(slice: &Slice, len: usize) -> impl Iterator<Item = usize> {
+    let (step, low, high) = match slice.step() {
+        Step::Forward(step) => (step.as_u64() as i64, 0, len as i64),
+        Step::Backward(step) => (-(step.as_u64() as i64), -1, len as i64 - 1),
+    };
+    let bound = |index| position(index, len).clamp(low, high);
+    let end = slice.end().map_or(if step < 0 { low } else { high }, bound);
+    let all = std::iter::successors(Some(bound(slice.start())), move |index| Some(index + step));
+    all.take_while(move |index| (end - index) * step.signum() > 0).map(|index| index as usize)
+}

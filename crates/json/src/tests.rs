@@ -1,0 +1,166 @@
+use fastrand::Rng;
+use ringfort_store::store::extension::Extension;
+use serde_json::{Value, json};
+
+use super::*;
+
+fn text(value: impl ToString) -> Text {
+    Text::parse(value.to_string().as_bytes()).unwrap()
+}
+
+fn model(value: Json<'_>) -> Value {
+    serde_json::from_slice(&value.text()).unwrap()
+}
+
+fn select(document: &str, path: &str) -> Result<Value, Error> {
+    let document = Document::new(text(document).view());
+    Ok(Budget::new(document.root())
+        .select(&Path::parse(path.as_bytes())?)?
+        .iter()
+        .map(|found| model(found.value))
+        .collect())
+}
+
+fn random(rng: &mut Rng, depth: u8) -> Value {
+    match rng.u8(..if depth == 0 { 4 } else { 14 }) {
+        0 => Value::Null,
+        1 => rng.i8(..).into(),
+        2 | 3 => "é\"]},\\".repeat(rng.usize(..20)).into(),
+        4..9 => (0..rng.u8(..8)).map(|_| random(rng, depth - 1)).collect(),
+        _ => (0..rng.u8(..8))
+            .map(|_| (["a", "b", "c", "\"]", ""][rng.usize(..5)], random(rng, depth - 1)))
+            .collect(),
+    }
+}
+
+#[test]
+fn text_keeps_order_and_digits_and_loses_whitespace_and_repeated_names() {
+    let stored = text(
+        "\u{feff} {\"b\": 1, \"a\" : [1.50 , 1E2,\r\n\"\\u00e9\\/ \", true], \"\\u0062\": 18446744073709551616}\n",
+    );
+    assert_eq!(str::from_utf8(&stored.bytes), Ok(r#"{"b":18446744073709551616,"a":[1.50,1E2,"é/ ",true]}"#));
+    for bad in [&b""[..], b"{", b"1 2", b"[1,]", b"1e999", br#""\ud800""#, b"\"\xff\"", b"NaN"] {
+        assert!(matches!(Text::parse(bad), Err(Error::Syntax(_))), "{}", bad.escape_ascii());
+    }
+    let nested =
+        |depth| Text::parse(("[".repeat(depth) + &"]".repeat(depth)).as_bytes()).map(|text| text.depth);
+    assert_eq!([128, 129, 1_000_000].map(nested), [Ok(128), Err(Error::TooDeep), Err(Error::TooDeep)]);
+}
+
+#[test]
+fn paths_have_the_dialect_of_redis() {
+    let document = r#"{"a-b":{"1":2},"$id":3,"l":[{"n":1,"s":"Ab1","p":"b"},{"n":2.5,"s":"c"},{"n":3}]}"#;
+    for (path, expected) in [
+        ("a-b.1", json!([2])),
+        ("$id", json!([3])),
+        ("$.['a-b'].*", json!([2])),
+        ("..n", json!([1, 2.5, 3])),
+        ("$.l[::-2].n", json!([3, 1])),
+        ("$.l[-1,0,7].n", json!([3, 1])),
+        ("$.l[?(@.n>1.5&&@.n<$.$id)].s", json!(["c"])),
+        ("$.l[?(@.n==1 && @.s=='x' || !@.s)].n", json!([3])),
+        ("$.l[?(!@.s || @.n==1 && @.s=='x')].n", json!([3])),
+        (r#"$.l[?(@.s =~ "(?i)^ab\d")].n"#, json!([1])),
+        ("$.l[?(@.s =~ @.p)].n", json!([1])),
+    ] {
+        assert_eq!(select(document, path), Ok(expected), "{path}");
+    }
+    for path in [
+        "",
+        "$.",
+        "$[",
+        "$.a]",
+        &format!("$[?{}@]", "(".repeat(5_000)),
+        &format!("$[?{}@]", "@||".repeat(5_000)),
+    ] {
+        assert!(matches!(select(document, path), Err(Error::Path(_))), "{path}");
+    }
+    assert_eq!(select(&("[".repeat(100) + &"]".repeat(100)), &"..*".repeat(9)), Err(Error::TooCostly));
+}
+
+#[test]
+fn random_paths_and_texts_never_panic() {
+    let pieces: Vec<_> = r#"$ . .. [ ] [? ( ) @ * ' " \ \u d800 a é 0 -1 1e9 99999999999999999999 : , == =~ < && || ! { } true null"#.split(' ').chain([" "]).collect();
+    let (rng, mut valid) = (&mut Rng::with_seed(1), 0);
+    for _ in 0..100_000 {
+        let input: String = (0..rng.u8(..9)).map(|_| pieces[rng.usize(..pieces.len())]).collect();
+        for path in [format!("${input}"), format!("$..[?{input}]"), format!("$[{input}]")] {
+            valid += usize::from(select(r#"{"a":[0,"a",{}]}"#, &path).is_ok());
+        }
+        let expected = serde_json::from_str::<Value>(&input).ok();
+        assert_eq!(Text::parse(input.as_bytes()).ok().map(|text| model(text.view())), expected, "{input}");
+    }
+    assert!(valid > 10_000);
+}
+
+fn merge(target: &mut Value, patch: &Value) {
+    let Some(members) = patch.as_object() else { return target.clone_from(patch) };
+    let mut merged = target.as_object().cloned().unwrap_or_default();
+    for (name, value) in members {
+        if value.is_null() {
+            _ = merged.remove(name)
+        } else {
+            merge(merged.entry(name).or_insert(Value::Null), value)
+        }
+    }
+    *target = merged.into();
+}
+
+/// Calls `change` for each value at this depth, and removes those for which it returns false.
+fn retain(value: &mut Value, depth: usize, change: &impl Fn(&mut Value) -> bool) -> bool {
+    match value {
+        _ if depth == 0 => return change(value),
+        Value::Array(elements) => elements.retain_mut(|child| retain(child, depth - 1, change)),
+        Value::Object(members) => members.retain(|_, child| retain(child, depth - 1, change)),
+        _ => {}
+    }
+    true
+}
+
+#[test]
+fn changes_agree_with_a_model_and_can_be_undone() {
+    for seed in 0..1_000 {
+        let rng = &mut Rng::with_seed(seed);
+        let (mut expected, new, depth, operation) =
+            (random(rng, 5), random(rng, 3), rng.usize(1..5), seed % 5);
+        let mut document = Document::new(text(&expected).view());
+        let before = (document.root().text().into_owned(), document.heap_bytes());
+        let mut plan = Plan::new(document.root(), 1 << 30);
+        let matches = plan.outermost(&Path::parse(".*".repeat(depth).as_bytes()).unwrap()).unwrap();
+        let mut arrays =
+            matches.iter().filter(|found| found.value.kind() == Type::Array && found.value.count() > 1);
+        match operation {
+            0 => plan.remove(&matches),
+            1 => matches.iter().try_for_each(|old| plan.replace(old, &text(&new))),
+            2 => plan.merge(&matches, &text(&new)),
+            3 => arrays.try_for_each(|array| plan.insert(array, 1, &[text(&new)])),
+            _ => arrays.try_for_each(|array| plan.trim(array, 1..2)),
+        }
+        .unwrap();
+        retain(&mut expected, depth, &|value| {
+            match (operation, value) {
+                (1, value) => value.clone_from(&new),
+                (2, value) => merge(value, &new),
+                (3, Value::Array(array)) if array.len() > 1 => array.insert(1, new.clone()),
+                (4, Value::Array(array)) if array.len() > 1 => *array = vec![array[1].take()],
+                _ => {}
+            }
+            operation > 0
+        });
+        let effects = plan.finish().unwrap();
+        let inverses: Vec<_> = effects
+            .iter()
+            .map(|words| document.apply(&words.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap())
+            .collect();
+        assert_eq!(model(document.root()), expected, "seed {seed}");
+        assert_eq!(
+            (document.heap_bytes(), document.length()),
+            (Document::new(document.root()).heap_bytes(), expected.to_string().len() as u64)
+        );
+        inverses.into_iter().rev().for_each(|inverse| inverse.revert(&mut document));
+        assert_eq!((document.root().text().into_owned(), document.heap_bytes()), before, "seed {seed}");
+        let pretty =
+            Format { indent: b"  ", newline: b"\n", space: b" " }.apply(text(&new).bytes, usize::MAX);
+        assert_eq!(pretty, serde_json::to_vec_pretty(&new).ok());
+    }
+}

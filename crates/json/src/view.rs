@@ -1,0 +1,215 @@
+//! Reads a value, whether it is text or a tree.
+
+use std::{borrow::Cow, cmp::Ordering, collections::BTreeMap, fmt};
+
+use crate::{
+    Error,
+    node::Tree,
+    text::{scalar_len, value_len, write_container},
+};
+
+/// A view of a value.
+#[derive(Clone, Copy, Debug)]
+pub struct Json<'a>(pub(crate) Form<'a>);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Form<'a> {
+    Text(&'a [u8]),
+    Tree(&'a Tree),
+}
+
+/// The type of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the names are JSON's own")]
+pub enum Type {
+    Null,
+    Boolean,
+    Number,
+    String,
+    Array,
+    Object,
+}
+
+/// The value of a number. Unlike [`Number::compare`], `==` tells `1` from `1.0`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Number {
+    /// It has neither a fraction nor an exponent, and fits.
+    Integer(i64),
+    /// Any other number. It is finite.
+    Float(f64),
+}
+
+impl Number {
+    fn to_f64(self) -> f64 {
+        match self {
+            Self::Integer(integer) => integer as f64,
+            Self::Float(float) => float,
+        }
+    }
+
+    /// Compares by value.
+    pub fn compare(self, other: Self) -> Ordering {
+        match (self, other) {
+            (Self::Integer(one), Self::Integer(other)) => one.cmp(&other),
+            _ => self.to_f64().partial_cmp(&other.to_f64()).expect("numbers are finite"),
+        }
+    }
+
+    /// Applies an operation: the one on integers if both numbers are.
+    pub fn combine(
+        self,
+        other: Self,
+        integers: fn(i64, i64) -> Option<i64>,
+        floats: fn(f64, f64) -> f64,
+    ) -> Result<Self, Error> {
+        let result = match (self, other) {
+            (Self::Integer(one), Self::Integer(other)) => integers(one, other).map(Self::Integer),
+            _ => {
+                Some(floats(self.to_f64(), other.to_f64())).filter(|float| float.is_finite()).map(Self::Float)
+            }
+        };
+        result.ok_or(Error::Overflow)
+    }
+}
+
+impl fmt::Display for Number {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Integer(integer) => write!(out, "{integer}"),
+            Self::Float(float) => write!(out, "{float:?}"),
+        }
+    }
+}
+
+impl<'a> Json<'a> {
+    /// Views text that is in the stored form. Other text makes the methods panic.
+    pub fn stored(text: &'a [u8]) -> Self {
+        Self(Form::Text(text))
+    }
+
+    /// Its text, unless it is a tree.
+    pub(crate) fn leaf(self) -> Option<&'a [u8]> {
+        if let Form::Text(text) = self.0 { Some(text) } else { None }
+    }
+
+    /// Its type.
+    pub fn kind(self) -> Type {
+        match self.0 {
+            Form::Tree(tree) if tree.is_object() => Type::Object,
+            Form::Tree(_) | Form::Text([b'[', ..]) => Type::Array,
+            Form::Text([b'{', ..]) => Type::Object,
+            Form::Text([b'"', ..]) => Type::String,
+            Form::Text([b't' | b'f', ..]) => Type::Boolean,
+            Form::Text([b'n', ..]) => Type::Null,
+            Form::Text(_) => Type::Number,
+        }
+    }
+
+    /// Whether it is `true`.
+    pub fn is_true(self) -> bool {
+        self.leaf() == Some(b"true")
+    }
+
+    /// Its value, if it is a number.
+    pub fn number(self) -> Option<Number> {
+        let text = str::from_utf8(self.leaf().filter(|_| self.kind() == Type::Number)?).ok()?;
+        let float = || text.parse().ok().filter(|float: &f64| float.is_finite()).map(Number::Float);
+        text.parse().ok().map(Number::Integer).or_else(float)
+    }
+
+    /// Its characters, if it is a string.
+    pub fn string(self) -> Option<Cow<'a, str>> {
+        match self.leaf()? {
+            [b'"', inner @ .., _] if !inner.contains(&b'\\') => str::from_utf8(inner).ok().map(Cow::Borrowed),
+            text @ [b'"', ..] => serde_json::from_slice(text).ok().map(Cow::Owned),
+            _ => None,
+        }
+    }
+
+    /// The members of an object with their quoted names, or the elements of an array with empty names.
+    pub fn children(self) -> impl Iterator<Item = (&'a [u8], Self)> {
+        let (mut index, mut at) = (0, 1);
+        std::iter::from_fn(move || match self.0 {
+            Form::Tree(tree) => tree.child(index).inspect(|_| index += 1),
+            Form::Text(text @ [b'[' | b'{', ..]) if at + 1 < text.len() => {
+                let name = if text[0] == b'{' { &text[at..at + scalar_len(&text[at..])] } else { &[] };
+                let start = at + name.len() + usize::from(!name.is_empty());
+                at = start + value_len(&text[start..]) + 1;
+                Some((name, Self::stored(&text[start..at - 1])))
+            }
+            Form::Text(_) => None,
+        })
+    }
+
+    /// The number of its children.
+    pub fn count(self) -> usize {
+        if let Form::Tree(tree) = self.0 { tree.count() } else { self.children().count() }
+    }
+
+    pub(crate) fn child(self, index: usize) -> Option<(&'a [u8], Self)> {
+        if let Form::Tree(tree) = self.0 { tree.child(index) } else { self.children().nth(index) }
+    }
+
+    /// The index and the value of the member with this quoted name.
+    pub(crate) fn member(self, name: &[u8]) -> Option<(usize, Self)> {
+        match self.0 {
+            Form::Tree(tree) => tree.position(name).and_then(|index| Some((index, tree.child(index)?.1))),
+            Form::Text([b'{', ..]) => self
+                .children()
+                .enumerate()
+                .find_map(|(index, child)| (child.0 == name).then_some((index, child.1))),
+            Form::Text(_) => None,
+        }
+    }
+
+    /// The bytes of its text.
+    pub fn text_len(self) -> usize {
+        match self.0 {
+            Form::Text(text) => text.len(),
+            Form::Tree(tree) => tree.text_len(),
+        }
+    }
+
+    /// About how many bytes of memory it takes.
+    pub fn memory(self) -> usize {
+        if let Form::Tree(tree) = self.0 { tree.memory() } else { self.text_len() }
+    }
+
+    /// Appends its text.
+    pub fn write(self, out: &mut Vec<u8>) {
+        match self.0 {
+            Form::Text(text) => out.extend_from_slice(text),
+            Form::Tree(tree) => {
+                out.reserve(tree.text_len());
+                write_container(out, tree.is_object(), self.children(), Self::write);
+            }
+        }
+    }
+
+    /// Its text.
+    pub fn text(self) -> Cow<'a, [u8]> {
+        self.leaf().map(Cow::Borrowed).unwrap_or_else(|| {
+            let mut text = Vec::new();
+            self.write(&mut text);
+            text.into()
+        })
+    }
+
+    /// Whether two values are equal, whatever the order of members and the spelling of numbers.
+    pub fn equals(self, other: Json<'_>) -> bool {
+        match self.kind() {
+            kind if kind != other.kind() => false,
+            Type::Number => {
+                self.number().zip(other.number()).is_some_and(|(one, other)| one.compare(other).is_eq())
+            }
+            Type::Array | Type::Object if self.count() != other.count() => false,
+            Type::Array => self.children().zip(other.children()).all(|(one, other)| one.1.equals(other.1)),
+            Type::Object => {
+                let members: BTreeMap<_, _> = other.children().collect();
+                self.children()
+                    .all(|(name, value)| members.get(name).is_some_and(|other| value.equals(*other)))
+            }
+            _ => self.leaf() == other.leaf(),
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! [Extensions](crate::store::extension) in the form of a module's value: the number of the type, and each part as a string.
+
+use super::{
+    Elements, Error,
+    wire::{Reader, put_len, put_string},
+};
+use crate::store::{Kind, Value};
+
+/// The letters of a type's name, 6 bits each.
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// The name and the version under which each type is written. Documents have the form of Redis and Valkey; filters do not.
+const TYPES: [(Kind, &str, u64); 2] = [(Kind::Json, "ReJSON-RL", 3), (Kind::Bloom, "RingBloom", 1)];
+
+/// What precedes a string, and what follows the last one.
+const STRING: u8 = 5;
+const END: u8 = 0;
+
+/// The type with this number, which holds nine letters and ten bits for a version. Otherwise why its values cannot be read.
+pub(super) fn kind_of(number: u64) -> Result<Kind, String> {
+    let name: String =
+        (0..9).rev().map(|place| char::from(LETTERS[(number >> (10 + 6 * place) & 63) as usize])).collect();
+    match (TYPES.iter().find(|known| known.1 == name), number & 1_023) {
+        (Some(known), version) if known.2 == version => Ok(known.0),
+        (Some(_), version) => Err(format!("its type, {name}, has the unsupported encoding {version}")),
+        _ if ["MBbloom--", "bloomfltr"].contains(&&*name) => {
+            Err(format!("its type, {name}, is a Bloom filter, which is not portable between servers"))
+        }
+        _ => Err(format!("its type, {name}, belongs to a module")),
+    }
+}
+
+/// Appends the number of a type; `None` if it is no extension.
+pub(super) fn put_type(out: &mut Vec<u8>, kind: Kind) -> Option<()> {
+    let (_, name, version) = TYPES.iter().find(|known| known.0 == kind)?;
+    let letters = name.bytes().filter_map(|letter| LETTERS.iter().position(|other| *other == letter));
+    put_len(out, letters.fold(0, |number, letter| number << 6 | letter) << 10 | *version as usize);
+    Some(())
+}
+
+/// Appends one part of a value, and returns the index of the next.
+pub(super) fn put_part(out: &mut Vec<u8>, value: Value<'_>, index: usize) -> Option<usize> {
+    out.push(STRING);
+    put_string(out, &value.part(index));
+    let next = Some(index + 1).filter(|next| *next < value.parts());
+    out.extend(next.is_none().then_some(END));
+    next
+}
+
+/// Reads the type of a value, and at least one part.
+pub(super) fn decode(reader: &mut Reader<'_>) -> Result<(Kind, Elements), Error> {
+    let (kind, mut parts) = (kind_of(reader.len()?).map_err(|_| Error::Format)?, Elements::default());
+    loop {
+        match reader.byte()? {
+            STRING => parts.push(reader.text()?.as_bytes(&mut itoa::Buffer::new())),
+            END if !parts.is_empty() => return Ok((kind, parts)),
+            _ => return Err(Error::Format),
+        }
+    }
+}
