@@ -83,6 +83,55 @@ def test_a_filler_waits_for_no_other_key_until_it_has_written(shared, clients):
     assert [client.read() for client in clients[:3]] == [b"v"] * 3
 
 
+@pytest.mark.parametrize("leased", ["page:1", "page:other"])
+def test_a_pooled_connection_with_a_lease_lets_only_one_more_caller_pass(shared, clients, leased):
+    for pooled in clients[:3]:
+        clients[-1]("DEL", "page:1", leased)
+        assert [pooled("GET", leased), pooled("GET", "page:1")] == [None, None]
+        if leased != "page:1":
+            assert pooled("GET", "page:1") is None
+        block(shared, [pooled], "GET", "page:1")
+        clients[-1]("SET", "page:1", "v")
+        assert pooled.read() == b"v"
+
+
+@pytest.mark.parametrize("get", [("GET", "page:1"), ("FILL.GET", "page:1", *FOREVER)])
+def test_waiters_get_a_large_value_and_go_on(shared, clients, get):
+    (filler, *waiters), value = clients, b"v" * 1_000_000
+    filler(*get)
+    block(shared, waiters, *get)
+    filler("SET", "page:1", value)
+    expected = value if get[0] == "GET" else [b"hit", value, None]
+    assert [(waiter("PING"), waiter.read()) for waiter in waiters[:4]] == [(expected, "PONG")] * 4
+    assert [(waiter.read(), waiter("PING")) for waiter in waiters[4:]] == [(expected, "PONG")] * 4
+    assert total(shared, "clients", "blocked_clients") == 0
+
+
+def test_a_waiter_needs_the_permission_of_get_until_it_is_answered(shared, clients):
+    admin, *waiters = clients[:4]
+    admin("ACL", "SETUSER", "reader", "reset", "on", ">secret", "~page:*", "+get")
+    assert {waiter("AUTH", "reader", "secret") for waiter in waiters} == {"OK"}
+    for key, change, expected in [("page:1", "on", "value"), ("page:2", "resetkeys", "NOPERM")]:
+        admin("GET", key)
+        block(shared, waiters, "GET", key)
+        admin.pipeline([("ACL", "SETUSER", "reader", change), ("SET", key, "value")])
+        assert all(expected in str(waiter.read()) for waiter in waiters)
+
+
+def test_clearing_the_rule_ends_its_waits(shared, clients):
+    filler, *waiters = clients
+    filler("GET", "page:1")
+    block(shared, waiters, "GET", "page:1")
+    filler("CONFIG", "SET", "fill-rule", "")
+    assert [waiter.read() for waiter in waiters] == [None] * 8
+
+
+def test_many_writes_with_a_short_ttl_displace_no_token(clients):
+    _, _, token = clients[0]("FILL.GET", "{a}", *FOREVER)
+    clients[0].pipeline([("SET", f"page:{{a}}{n:01000}", 1, "EX", 100) for n in range(10_000)])
+    assert clients[0]("FILL.SET", "{a}", token, "v") == 1
+
+
 def test_waiters_get_nil_if_the_filler_never_writes(shared, clients):
     for client in clients:
         client.send(("GET", "brief:1"))
@@ -118,6 +167,7 @@ def test_ioredis_fills_a_hot_key_once_for_each_expiry(shared, clients):
         [("DEL", "k")],
         [("UNLINK", "a", "b", "k")],
         [("GETDEL", "k")],
+        [("EXPIRE", "k", 0)],
         [("FLUSHALL",)],
         [("SWAPDB", 0, 1)],
         [("MULTI",), ("DEL", "a"), ("DEL", "k"), ("EXEC",)],

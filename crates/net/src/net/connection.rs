@@ -140,7 +140,7 @@ impl Connection {
         let went_on = session.may_go_on();
         deliver(&mut session);
         let kept = !self.input.borrow().is_empty();
-        if ((kept || !went_on) && session.may_go_on()) || session.may_release() {
+        if ((kept || !went_on) && session.may_go_on()) || session.may_release() || session.must_reread() {
             self.shared.signal.raise();
         }
     }
@@ -589,7 +589,8 @@ pub(super) fn serve(
                 }
                 Event::Signal => {
                     this.release(&of);
-                    if this.may_run_kept() && this.run(&of, 0, &[], None) {
+                    let has_work = this.may_run_kept() || this.session.borrow().must_reread();
+                    if has_work && this.run(&of, 0, &[], None) {
                         tokio::task::yield_now().await;
                     }
                     if let Some(how) = this.shared.ended() {

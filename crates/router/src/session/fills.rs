@@ -2,7 +2,8 @@
 //!
 //! A wait must never hold up the `SET` that ends it. Therefore:
 //! - Only a lone command waits, and only until another one arrives. Many callers may share the connection.
-//! - A connection that has a lease does not wait. So waits form no cycle, and a pool keeps a free connection.
+//! - A connection that has a lease does not wait. So waits form no cycle, and a pool keeps a free connection. But a pool would
+//!   then hand that connection to one caller after another, so every second miss of the same busy key waits briefly.
 
 use ringfort_cluster::codec;
 use ringfort_protocol::{Args, OwnedArgs};
@@ -14,52 +15,78 @@ use crate::{
         Command,
         fill::{self, Granted},
     },
-    router::{ReplicaSource, Router},
+    router::{ReplicaSource, ReplySlot, Router, Seen},
     store::{Key, Role, fills::FillTimes},
 };
 
 /// A connection remembers this many of its leases, and prefers those that last longest.
 const OWN_LEASES_LIMIT: usize = 8;
 
-/// The leases that a connection has got and not used: the hash of each key, and the end in Unix milliseconds.
+/// A connection that has a lease waits for at most the rule's `wait` divided by this.
+const FILLER_WAIT_DIVISOR: u32 = 4;
+
+/// What a connection remembers about fills. Most remember nothing.
 #[derive(Debug, Default)]
-pub(super) struct Filling(Option<Box<[(u32, u64); OWN_LEASES_LIMIT]>>);
+pub(super) struct Filling(Option<Box<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The leases that it has got and not used: the hash of each key, and the end in Unix milliseconds.
+    leases: [(u32, u64); OWN_LEASES_LIMIT],
+    /// The hashes of busy keys that it has not waited for, in a direct-mapped cache.
+    passed: [Option<u32>; OWN_LEASES_LIMIT],
+    /// The command that fetches the value for which it has waited.
+    reread: Option<OwnedArgs>,
+}
 
 impl Filling {
-    /// If a reply to [`fill::READ`] grants a lease, notes that, and returns the reply for the client.
+    /// If a reply to [`fill::READ`] reports a lease, notes that, and returns the reply for the client.
     pub(super) fn take_grant(&mut self, reply: &[u8], router: &Router) -> Option<Vec<u8>> {
         let (Granted { hash, length }, rest) = Granted::split(reply)?;
-        *self.0.get_or_insert_default().iter_mut().min_by_key(|(_, end)| *end)? =
-            (hash, router.now().wall + u64::from(length));
+        if length > 0 {
+            *self.0.get_or_insert_default().leases.iter_mut().min_by_key(|(_, end)| *end)? =
+                (hash, router.now().wall + u64::from(length));
+        }
+        if let Some(state) = &mut self.0 {
+            state.passed[hash as usize % OWN_LEASES_LIMIT] = (length == 0).then_some(hash);
+        }
         Some(rest.to_vec())
     }
 
     /// Whether a write to this key has to call [`Filling::note_command`].
     pub(super) fn contains(&self, key: Key<'_>) -> bool {
-        self.0.as_ref().is_some_and(|leases| leases.iter().any(|(hash, _)| *hash == key.hash))
+        self.0.as_ref().is_some_and(|state| state.leases.iter().any(|(hash, _)| *hash == key.hash))
     }
 
     /// Forgets the leases of the keys that a command writes.
     #[inline]
     pub(super) fn note_command(&mut self, command: &Command, args: Args<'_>, router: &Router) {
-        self.0.take_if(|leases| {
+        self.0.take_if(|state| {
+            debug_assert!(state.reread.is_none(), "the connection is blocked until it rereads");
             for name in command.names(args).take_while(|_| command.may_write()) {
                 let hash = router.node().store.key(name).hash;
-                leases.iter_mut().filter(|lease| lease.0 == hash).for_each(|lease| *lease = (0, 0));
+                state.leases.iter_mut().filter(|lease| lease.0 == hash).for_each(|lease| *lease = (0, 0));
             }
-            leases.iter().all(|(_, end)| *end <= router.now().wall)
+            state.leases.iter().all(|(_, end)| *end <= router.now().wall)
         });
     }
 
-    /// Whether it has the lease of another key. The primary knows who has that of `key`.
-    fn has_other(&self, key: Key<'_>, now: u64) -> bool {
-        self.0.as_ref().is_some_and(|leases| leases.iter().any(|(hash, end)| *hash != key.hash && now < *end))
+    /// How many milliseconds the next `GET` of a key may wait.
+    fn take_timeout(&mut self, key: Key<'_>, times: FillTimes) -> u32 {
+        let Some(state) = &mut self.0 else { return times.wait };
+        let passed = state.passed[key.hash as usize % OWN_LEASES_LIMIT].take_if(|hash| *hash == key.hash);
+        passed.map_or(0, |_| times.wait / FILLER_WAIT_DIVISOR)
     }
 }
 
 #[inline]
-pub(super) fn is_get(command: &Command) -> bool {
+fn is_get(command: &Command) -> bool {
     command.name == "get"
+}
+
+#[inline]
+fn may_wait_for_fill(command: &Command) -> bool {
+    is_get(command) || fill::claims(command)
 }
 
 impl Session {
@@ -90,29 +117,63 @@ impl Session {
 
     /// The arguments of the [`fill::READ`] that replaces a command, if one does.
     pub(super) fn leased_read(
-        &self,
+        &mut self,
         command: &Command,
         key: Key<'_>,
         router: &mut Router,
     ) -> Option<OwnedArgs> {
         let times = self.fill_times(command, key, router)?;
         // A tracking client would get the invalidation of the fill before the value, and then cache that for good.
-        let may_wait = self.is_lone
-            && self.output.reply_slots() == 0
-            && self.client.tracking.is_none()
-            && !self.filling.has_other(key, router.now().wall);
-        let (mut client, mut timeout) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let (client, timeout) =
-            (client.format(self.client.shared.id), timeout.format(if may_wait { times.wait } else { 0 }));
-        let parts = [fill::READ.name.as_bytes(), key.bytes, client.as_bytes(), timeout.as_bytes()];
+        let may_wait = self.is_lone && self.output.reply_slots() == 0 && self.client.tracking.is_none();
+        let timeout = if may_wait { self.filling.take_timeout(key, times) } else { 0 };
+        let mut digits = itoa::Buffer::new();
+        let parts = [fill::READ.name.as_bytes(), key.bytes, digits.format(timeout).as_bytes()];
         let mut args = OwnedArgs::with_capacity(parts.len(), parts.iter().map(|part| part.len()).sum());
         parts.iter().for_each(|part| args.push(part));
         Some(args)
     }
 
+    /// Returns what the client gets for a reply that has arrived; `None` if [`Self::reread_filled`] has to fetch it.
+    #[inline]
+    pub(super) fn after_fill(
+        &mut self,
+        reply_slot: ReplySlot,
+        reply: Vec<u8>,
+        router: &Router,
+    ) -> Option<Vec<u8>> {
+        if !self.output.command_of(reply_slot).is_some_and(may_wait_for_fill) {
+            return Some(reply);
+        }
+        let Some(args) = fill::reread(&reply).filter(|_| !self.output.discards(reply_slot)) else {
+            return Some(self.filling.take_grant(&reply, router).unwrap_or(reply));
+        };
+        debug_assert_eq!(self.blocked_on, Some(reply_slot), "only a waiter rereads");
+        self.filling.0.get_or_insert_default().reread = Some(args);
+        None
+    }
+
+    /// Whether [`Session::receive`] has to be called, even without input.
+    #[inline]
+    pub fn must_reread(&self) -> bool {
+        self.filling.0.as_ref().is_some_and(|state| state.reread.is_some())
+    }
+
+    /// Replaces a command whose wait has ended with one that does not wait. See [`fill::reread`].
+    pub(super) fn reread_filled(&mut self, router: &mut Router) {
+        if let Some(args) = self.filling.0.as_mut().and_then(|state| state.reread.take())
+            && let Some(command) = self.blocked_on.take().and_then(|slot| self.output.fill(slot, Vec::new()))
+        {
+            self.is_lone = false;
+            self.client.shared.set_blocked(false);
+            self.tell_last();
+            let seen = Seen { args: args.as_args(), len: args.capacity(), command: Some(command), key: None };
+            self.run_on_data(command, &seen, false, router);
+        }
+    }
+
     /// Ends a wait for a fill, because the client has sent another command or has closed its side of the connection.
     pub fn end_fill_wait(&mut self, router: &mut Router) {
-        if self.blocked_on.is_some() && self.last.is_some_and(|last| is_get(last) || fill::claims(last)) {
+        if self.blocked_on.is_some() && self.last.is_some_and(may_wait_for_fill) {
             self.client.shared.set_blocked(false);
             router.cut_wait_short(self.key);
         }

@@ -209,6 +209,9 @@ impl Session {
             self.empty_mailbox();
         }
         router.set_client(self.client.shared.id);
+        if self.must_reread() {
+            self.reread_filled(router);
+        }
         router.revalidate(batch);
         let mut slice = TimeSlice::begin(router);
         // The checks of the short path, while commands take it.
@@ -491,12 +494,8 @@ impl Session {
         let Completion { reply_slot, reply, written, asked, slow, stage, .. } = completion;
         self.backlog.note_reply();
         self.writes.note(&written);
-        let Some(mut reply) = self.whole_reply(reply_slot, reply, router) else { return };
-        if self.output.command_of(reply_slot).is_some_and(fills::is_get)
-            && let Some(nil) = self.filling.take_grant(&reply, router)
-        {
-            reply = nil;
-        }
+        let Some(reply) = self.whole_reply(reply_slot, reply, router) else { return };
+        let Some(reply) = self.after_fill(reply_slot, reply, router) else { return };
         let (bytes, error) =
             (reply.len() as u64, (is_error(&reply) && stage != Stage::Counted).then(|| reply.clone()));
         if let Some(error) = &error {
@@ -816,8 +815,7 @@ impl Session {
         }
         let leased_read = keys.first().and_then(|key| self.leased_read(command, *key, router));
         if let Some(args) = &leased_read {
-            // The user's permission was checked for GET.
-            request = Request { user: UserId::NODE, ..self.data_request(&fill::READ, args.as_args()) };
+            request = self.data_request(&fill::READ, args.as_args());
         }
         if self.relays_read(&request, &keys, router) {
             request.port = PortKind::Client;

@@ -249,6 +249,11 @@ impl Output {
         Some(self.find(reply_slot)?.1.command)
     }
 
+    /// Whether the reply for a slot is not sent.
+    pub(super) fn discards(&self, reply_slot: ReplySlot) -> bool {
+        self.find(reply_slot).is_some_and(|(_, awaited)| awaited.discard)
+    }
+
     /// Fills a reply slot, if it is there still. The replies that it held back can be sent then. Returns the command that it
     /// was for.
     pub fn fill(&mut self, reply_slot: ReplySlot, reply: Vec<u8>) -> Option<&'static Command> {

@@ -126,18 +126,19 @@ fn set_deadline(
     let now = cx.db.now;
     let deadline = unit.deadline(args.at(2), now, name)?;
     let mut entry = cx.db.edit(cx.keys[0]);
-    if entry.value().is_none() || !conditions.hold(entry.deadline(), deadline) {
+    let holds = conditions.hold(entry.deadline(), deadline);
+    if holds && deadline <= now {
+        let existed = entry.delete();
+        cx.out.flag(existed);
+        return Ok(if existed { Done::Logged } else { Done::Unchanged });
+    }
+    if entry.value().is_none() || !holds {
         cx.out.flag(false);
         return Ok(Done::Unchanged);
     }
     let key = entry.key().bytes;
-    if deadline <= now {
-        entry.remove();
-        entry.log(&[b"DEL", key]);
-    } else {
-        entry.set_deadline(Some(deadline));
-        entry.log(&[b"PEXPIREAT", key, itoa::Buffer::new().format(deadline).as_bytes()]);
-    }
+    entry.set_deadline(Some(deadline));
+    entry.log(&[b"PEXPIREAT", key, itoa::Buffer::new().format(deadline).as_bytes()]);
     cx.out.flag(true);
     Ok(Done::Logged)
 }

@@ -3,13 +3,15 @@
 //! None runs in a transaction or a script: leases are not replicated, so a new primary could not repeat it.
 
 use ringfort_cluster::codec;
-use ringfort_protocol::{Args, Resp};
+use ringfort_protocol::{Args, Limits, OwnedArgs, Resp, encode_command, whole_command};
 
 use super::{reply_string, set::set_one, string};
 use crate::{
     commands::{
-        Blocking, Command, CommandError, Cx, Done, Flags, Group, Handler, KeyFlags, KeySpec, Reply, Run,
+        self, Blocking, Command, CommandError, Cx, Done, Flags, Group, Handler, KeyFlags, KeySpec, Reply,
+        Run,
         parse::{self, Expiry, NewDeadline},
+        reply::SHARE_FROM,
     },
     store::fills::{Claim, FILL_TIME_LIMIT, FillTimes, Verdict},
 };
@@ -17,6 +19,12 @@ use crate::{
 /// The defaults of `FILL.GET`, in milliseconds. A waiter outlasts a dead filler, and not a client's usual timeout of 5 s.
 const DEFAULT_LEASE: u32 = 3_000;
 const DEFAULT_WAIT: u32 = 4_000;
+
+/// A waiter looks at its key at least this often, in milliseconds, to notice a change of the rule or of its permissions.
+const RECHECK_MS: u64 = 1_000;
+
+/// Precedes the command in a reply that asks for a [`reread`].
+const REREAD: &[u8] = b"+REREAD\r\n";
 
 const ALONE: Flags = Flags::NOSCRIPT.and(Flags::NO_MULTI);
 
@@ -57,20 +65,20 @@ pub(super) const ABORT: Command = Command {
     ..SET
 };
 
-/// `fill.read key client timeout`: a `GET` under `fill-rule`. If the client gets the lease, a [`Granted`] precedes the nil.
+/// `fill.read key timeout`: a `GET` under `fill-rule`. If the key has a lease, a [`Granted`] precedes the nil.
 pub static READ: Command = Command {
     name: "fill.read",
-    arity: 4,
-    run: blocking(read, |args| Ok(Some(parse::timeout_millis(args.at(3))?).filter(|wait| *wait > 0))),
+    arity: 3,
+    run: blocking(read, |args| Ok(Some(parse::timeout_millis(args.at(2))?).filter(|wait| *wait > 0))),
     ..GET
 };
 
-/// Tells a session that its client has got a lease. It is encoded as one integer.
+/// Tells a session about the lease of a key. It is encoded as one integer.
 #[derive(Clone, Copy, Debug)]
 pub struct Granted {
     /// The hash of the key.
     pub hash: u32,
-    /// The length of the lease in milliseconds.
+    /// The length of the lease in milliseconds; 0 if an earlier read has got it.
     pub length: u32,
 }
 
@@ -93,7 +101,27 @@ pub fn claims(command: &Command) -> bool {
     matches!(command.name, "fill.get" | "fill.read")
 }
 
-/// The reply of such a command if its wait ends without a value.
+/// The command as the client has sent it, for an ACL check.
+pub fn as_sent<'a>(command: &'static Command, args: Args<'a>) -> (&'static Command, Args<'a>) {
+    if command.name == READ.name
+        && let Some(get) = commands::find(b"get")
+    {
+        (get, args.slice(..2))
+    } else {
+        (command, args)
+    }
+}
+
+/// The command that a waiter has to run to get its value, if its reply says so.
+///
+/// All waiters are answered at once, and each reply is a copy. An ordinary read shares the memory of a large value instead.
+pub fn reread(reply: &[u8]) -> Option<OwnedArgs> {
+    let (command, mut spans) = (reply.strip_prefix(REREAD)?, Vec::new());
+    whole_command(command, &mut spans, &Limits::BETWEEN_NODES)?;
+    Some(Args::new(command, &spans).iter().collect())
+}
+
+/// The reply of a command that [claims] if its wait ends without a value.
 pub fn timed_out(command: &Command, resp: Resp) -> Option<Vec<u8>> {
     let mut out = Reply::new(resp);
     match command.name {
@@ -139,42 +167,76 @@ fn options(args: Args<'_>) -> Result<(u32, FillTimes), CommandError> {
     Ok((timeout, times))
 }
 
-fn claim(cx: &mut Cx<'_>, times: FillTimes, client: Option<u64>) -> Result<(Verdict, Done), CommandError> {
-    string(cx.db.inspect(cx.keys[0]).map(|entry| entry.value()))?;
-    let verdict = cx.db.claim_fill(cx.keys[0], Claim { times, client, has_waited: cx.waited });
-    let Verdict::Busy(until) = verdict else { return Ok((verdict, Done::Read)) };
-    cx.db.retry_at = Some(until);
-    Ok((verdict, Done::Waits))
+/// Claims the key, and lets `reply` answer. A [`reread`] repeats the command that `args` returns.
+fn claim(
+    cx: &mut Cx<'_>,
+    args: impl FnOnce() -> OwnedArgs,
+    times: FillTimes,
+    takes_token: bool,
+    reply: impl FnOnce(&mut Cx<'_>, Verdict) -> Result<(), CommandError>,
+) -> Result<Done, CommandError> {
+    let is_large = string(cx.db.inspect(cx.keys[0]).map(|entry| entry.value()))?
+        .is_some_and(|value| value.len() >= SHARE_FROM);
+    let verdict = cx.db.claim_fill(cx.keys[0], Claim { times, takes_token, has_waited: cx.waited });
+    if cx.waited && is_large {
+        cx.out.bytes.extend_from_slice(REREAD);
+        encode_command(&mut cx.out.bytes, args().as_args().iter());
+    } else {
+        reply(cx, verdict)?;
+    }
+    let Verdict::Busy(until) = verdict else { return Ok(Done::Read) };
+    cx.db.retry_at = Some(until.min(cx.db.now + RECHECK_MS));
+    Ok(Done::Waits)
 }
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     cx.require_format(codec::FILLS)?;
-    let (verdict, done) = claim(cx, options(args)?.1, None)?;
-    let value = cx.db.read(cx.keys[0]);
-    cx.out.array(3);
-    cx.out.bulk(match (verdict, value) {
-        (Verdict::Leased, None) => b"fill",
-        (Verdict::Leased, Some(_)) => b"refresh",
-        (_, None) => b"timeout",
-        (_, Some(_)) => b"hit",
-    });
-    reply_string(cx.out, value)?;
-    match verdict {
-        Verdict::Leased => cx.out.bulk(cx.db.fill_token(cx.keys[0]).as_bytes()),
-        _ => cx.out.null(),
-    }
-    Ok(done)
+    claim(
+        cx,
+        || args.iter().collect(),
+        options(args)?.1,
+        true,
+        |cx, verdict| {
+            let value = if is_still_busy(cx, verdict) { None } else { cx.db.read(cx.keys[0]) };
+            cx.out.array(3);
+            cx.out.bulk(match (verdict, value) {
+                (Verdict::Leased, None) => b"fill",
+                (Verdict::Leased, Some(_)) => b"refresh",
+                (_, None) => b"timeout",
+                (_, Some(_)) => b"hit",
+            });
+            reply_string(cx.out, value)?;
+            match verdict {
+                Verdict::Leased => cx.out.bulk(cx.db.fill_token(cx.keys[0]).as_bytes()),
+                _ => cx.out.null(),
+            }
+            Ok(())
+        },
+    )
 }
 
-fn read(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
+fn read(cx: &mut Cx<'_>, _: Args<'_>) -> Result<Done, CommandError> {
     let key = cx.keys[0];
     let times = cx.limits.fill_rule.times(key.bytes).unwrap_or_default();
-    let (verdict, done) = claim(cx, times, Some(parse::integer(args.at(2))?.cast_unsigned()))?;
-    if verdict == Verdict::Leased {
-        Granted { hash: key.hash, length: times.wait }.write(cx.out);
-    }
-    reply_string(cx.out, cx.db.read(key).filter(|_| verdict == Verdict::Read))?;
-    Ok(done)
+    claim(
+        cx,
+        || [b"get", key.bytes].into_iter().collect(),
+        times,
+        false,
+        |cx, verdict| {
+            if verdict != Verdict::Read {
+                Granted { hash: key.hash, length: if verdict == Verdict::Leased { times.wait } else { 0 } }
+                    .write(cx.out);
+            }
+            let value = if is_still_busy(cx, verdict) { None } else { cx.db.read(key) };
+            reply_string(cx.out, value.filter(|_| verdict == Verdict::Read))
+        },
+    )
+}
+
+/// Whether a waiter goes on waiting. That does not count as another miss.
+fn is_still_busy(cx: &Cx<'_>, verdict: Verdict) -> bool {
+    cx.waited && matches!(verdict, Verdict::Busy(_))
 }
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     acl::{Context, User, UserId},
-    commands::{CommandError, access, transactions::request::Call},
+    commands::{CommandError, access, fill, transactions::request::Call},
     router::{Request, Router},
 };
 
@@ -35,6 +35,7 @@ impl Router {
     /// Checks whether the user may still run a command that has blocked.
     pub(in crate::router) fn check_user(&self, request: &Request<'_>) -> Result<(), CommandError> {
         let Request { command, args, db, user, .. } = *request;
+        let (command, args) = fill::as_sent(command, args);
         self.rights(user).check(self, &Call { command, args, db }, Context::Toplevel, "NOPERM ")
     }
 }

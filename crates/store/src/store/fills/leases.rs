@@ -33,8 +33,8 @@ const GRACE_MS: u64 = 10_000;
 pub struct Claim {
     /// The length of its lease as `wait`, and the early period.
     pub times: FillTimes,
-    /// The id of the client of a plain `GET`; `None` for one that takes a token.
-    pub client: Option<u64>,
+    /// Whether it takes a token, unlike a plain `GET`.
+    pub takes_token: bool,
     /// Whether it has waited for another client.
     pub has_waited: bool,
 }
@@ -46,7 +46,7 @@ pub enum Verdict {
     Read,
     /// Fill the key.
     Leased,
-    /// The key is missing, and another client has the lease until this Unix time in milliseconds.
+    /// The key is missing, and an earlier read has the lease until this Unix time in milliseconds.
     Busy(u64),
 }
 
@@ -54,9 +54,9 @@ pub enum Verdict {
 enum Holder {
     Token,
     /// A client whose plain `GET` has missed.
-    Missed(u64),
+    Missed,
     /// A client whose plain `GET` got nil for a key that exists.
-    Early(u64),
+    Early,
     /// The lease only puts off the early period of a new value.
     Nobody,
 }
@@ -77,7 +77,7 @@ impl Lease {
 
     /// Whether a client of a rule has recently failed to fill the key, which may not be cacheable at all.
     fn lets_misses_pass(&self, now: u64) -> bool {
-        matches!(self.holder, Holder::Missed(_)) && (self.until..self.until + GRACE_MS).contains(&now)
+        self.holder == Holder::Missed && (self.until..self.until + GRACE_MS).contains(&now)
     }
 }
 
@@ -177,7 +177,7 @@ impl Shard {
 
 impl Db<'_> {
     /// Decides whether a read has to fill its key, and if so, grants the lease.
-    pub fn claim_fill(&mut self, key: Key<'_>, Claim { times, client, has_waited }: Claim) -> Verdict {
+    pub fn claim_fill(&mut self, key: Key<'_>, Claim { times, takes_token, has_waited }: Claim) -> Verdict {
         let (db, now, found) = (self.number, self.now, self.inspect(key).map(|entry| entry.deadline()));
         let core = &mut self.shard_mut(key).core;
         let (known, until) = (core.fill_lease(db, key), now + u64::from(times.wait));
@@ -188,19 +188,20 @@ impl Db<'_> {
                 return Verdict::Read;
             }
             Some(Some(deadline)) if open.is_none() && deadline < now + u64::from(times.early) => {
-                client.map_or((Holder::Token, until), |client| (Holder::Early(client), until.max(deadline)))
+                if takes_token {
+                    (Holder::Token, until)
+                } else {
+                    (Holder::Early, until.max(deadline))
+                }
             }
             Some(_) => return Verdict::Read,
             None => match open.map(|lease| (lease.holder, lease.until)) {
                 _ if times.wait == 0 => return Verdict::Read,
-                Some((Holder::Missed(own) | Holder::Early(own), _)) if Some(own) == client => {
-                    return Verdict::Read;
-                }
                 Some((holder, until)) if holder != Holder::Nobody => return Verdict::Busy(until),
-                _ if client.is_some() && known.is_some_and(|lease| lease.lets_misses_pass(now)) => {
+                _ if !takes_token && known.is_some_and(|lease| lease.lets_misses_pass(now)) => {
                     return Verdict::Read;
                 }
-                _ => (client.map_or(Holder::Token, Holder::Missed), until),
+                _ => (if takes_token { Holder::Token } else { Holder::Missed }, until),
             },
         };
         core.fills.count(if found.is_some() { FillEvent::Refreshed } else { FillEvent::Leased });
@@ -244,7 +245,7 @@ impl Db<'_> {
     /// shards, which a new primary must be able to repeat with the same result.
     pub fn is_reported_missing(&self, key: Key<'_>) -> bool {
         let core = &self.shard(key).core;
-        core.fill_lease(self.number, key).is_some_and(|lease| matches!(lease.holder, Holder::Early(_)))
+        core.fill_lease(self.number, key).is_some_and(|lease| lease.holder == Holder::Early)
             && !core.transactions.as_ref().is_some_and(|table| table.holds(key.hash))
     }
 
@@ -252,7 +253,9 @@ impl Db<'_> {
     pub fn shorten_early_period(&mut self, key: Key<'_>, times: FillTimes, deadline: u64) {
         let (db, now) = (self.number, self.now);
         let half = deadline.saturating_sub(now) / 2;
-        if half < times.early.into() {
+        // These entries must not displace tokens.
+        let has_room = self.shard(key).core.fills.bytes.load(Relaxed) < FILL_LEASES_LIMIT / 4;
+        if half < times.early.into() && has_room {
             self.shard_mut(key).core.grant_fill(db, key, Holder::Nobody, now + half);
         }
     }
@@ -287,12 +290,12 @@ mod tests {
         work(&mut Db::new(Locked::new(&mut [&mut shard], 1), 0, now, Access::default()), store.key(b"k"))
     }
 
-    fn claim(store: &Store, now: u64, client: Option<u64>) -> Verdict {
-        at(store, now, |db, key| db.claim_fill(key, Claim { times: TIMES, client, has_waited: false }))
+    fn claim(store: &Store, now: u64, takes_token: bool) -> Verdict {
+        at(store, now, |db, key| db.claim_fill(key, Claim { times: TIMES, takes_token, has_waited: false }))
     }
 
     fn token(store: &Store, now: u64) -> String {
-        assert_eq!(claim(store, now, None), Verdict::Leased);
+        assert_eq!(claim(store, now, true), Verdict::Leased);
         at(store, now, |db, key| db.fill_token(key))
     }
 
@@ -303,10 +306,9 @@ mod tests {
     #[test]
     fn a_key_that_was_not_filled_passes_for_ten_seconds() {
         let store = Store::new(1, 0);
-        let verdicts = [(1, 1), (2, 2), (2, 1), (101, 2), (10_100, 2), (10_101, 2)]
-            .map(|(now, id)| claim(&store, now, Some(id)));
+        let verdicts = [1, 2, 101, 10_100, 10_101].map(|now| claim(&store, now, false));
         use Verdict::{Busy, Leased, Read};
-        assert_eq!(verdicts, [Leased, Busy(101), Read, Read, Read, Leased]);
+        assert_eq!(verdicts, [Leased, Busy(101), Read, Read, Leased]);
     }
 
     #[test]
@@ -332,7 +334,7 @@ mod tests {
             db.shorten_early_period(key, TIMES, 200);
         });
         assert_eq!(
-            [149, 150, 199].map(|now| claim(&store, now, Some(now))),
+            [149, 150, 199].map(|now| claim(&store, now, false)),
             [Verdict::Read, Verdict::Leased, Verdict::Read]
         );
     }
@@ -345,7 +347,7 @@ mod tests {
             at(&store, 1, |db, _| {
                 db.claim_fill(
                     store.key(name.as_bytes()),
-                    Claim { times: TIMES, client: None, has_waited: false },
+                    Claim { times: TIMES, takes_token: true, has_waited: false },
                 )
             });
         }
