@@ -232,6 +232,7 @@ def test_a_binary_key_is_shown_changed_and_deleted(page, node, client):
     expect(detail).to_contain_text("TTL2 h")
     assert 8_000 < client("TTL", key) <= 9_000
     press(detail, "Delete…")
+    expect(page.get_by_role("dialog")).to_be_visible()
     page.keyboard.press("Escape")
     assert client("EXISTS", key) == 1
     press(detail, "Delete…")

@@ -151,3 +151,13 @@ def test_events_categories_and_a_replica_without_modules():
             there("REPLICAOF", *node.address)
             cluster.until("it has the string", lambda: there("KEYS", "*") == [b"d"])
             cluster.until("the node has warned", lambda: "gets no Bloom filters" in node.logged())
+
+
+def test_a_large_filter_that_is_written_during_a_save_evicts_nothing():
+    with Cluster(1, arguments=("--maxmemory", "60mb", "--maxmemory-policy", "allkeys-lru")) as cluster:
+        with cluster.nodes[0].connect() as client:
+            client.pipeline([("BF.RESERVE", "f", 1e-30, 2_000_000), ("BF.MADD", "f", *range(30_000)), ("BGSAVE",)])
+            for item in range(30_000, 32_000):
+                assert client("BF.ADD", "f", item) == 1
+            cluster.until("it is saved", lambda: total(cluster, "persistence", "rdb_bgsave_in_progress") == 0)
+            assert (client("BF.CARD", "f"), total(cluster, "stats", "evicted_keys")) == (32_000, 0)

@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::{
     Error, FILTER_BYTES_LIMIT, LAYERS_LIMIT, encode,
-    layer::{Hash, Layer, PAGE, Shape},
+    layer::{Hash, Layer, Shape},
+    page::{PAGE, Page},
     take,
 };
 
@@ -165,7 +166,10 @@ impl Extension for Filter {
 
     fn heap_bytes(&self) -> usize {
         let of_layer = |shape: Shape| {
-            size_of::<Layer>() + shape.bytes / PAGE * (PAGE + 32) + allocated(shape.bytes % PAGE + 16) + 16
+            size_of::<Layer>()
+                + shape.bytes / PAGE * (PAGE + 16 + size_of::<Page>())
+                + allocated(shape.bytes % PAGE + 16)
+                + size_of::<Page>()
         };
         size_of::<Self>() + self.shapes().map(of_layer).sum::<usize>()
     }
@@ -193,15 +197,11 @@ impl Extension for Filter {
             }
             [PART, mut bits] => {
                 let [layer, index] = take(&mut bits)?.map(|number| number as usize);
-                let page = self
-                    .layers
-                    .get_mut(layer)?
-                    .pages
-                    .get_mut(index)
-                    .filter(|page| page.len() == bits.len())?;
-                let old =
-                    std::mem::replace(page, page.iter().zip(bits).map(|(own, new)| own | new).collect());
-                Some(Inverse::new(old.len(), move |filter: &mut Self| {
+                let page = self.layers.get_mut(layer)?.pages.get_mut(index)?;
+                let mut merged = Some(page.to_bytes()).filter(|own| own.len() == bits.len())?;
+                merged.iter_mut().zip(bits).for_each(|(own, new)| *own |= new);
+                let old = std::mem::replace(page, Page::new(merged));
+                Some(Inverse::new(bits.len(), move |filter: &mut Self| {
                     filter.layers[layer].pages[index] = old
                 }))
             }
@@ -222,6 +222,6 @@ impl Extension for Filter {
         while let Some(later) = page.checked_sub(self.layers[layer].pages.len()) {
             (layer, page) = (layer + 1, later);
         }
-        [&encode([layer as u64, page as u64]), &*self.layers[layer].pages[page]].concat().into()
+        [encode([layer as u64, page as u64]), self.layers[layer].pages[page].to_bytes()].concat().into()
     }
 }

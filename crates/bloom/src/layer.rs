@@ -1,11 +1,9 @@
 //! One bit array of a filter.
 
-use std::sync::Arc;
-
-use crate::FILTER_BYTES_LIMIT;
-
-/// The bytes of a page. With its reference counts, it fills a size class of the allocator.
-pub(crate) const PAGE: usize = (64 << 10) - 16;
+use crate::{
+    FILTER_BYTES_LIMIT,
+    page::{PAGE, Page},
+};
 
 /// The bits that one item sets. That is enough for any error rate that a 128-bit hash can reach.
 const PROBES_LIMIT: u64 = 128;
@@ -54,16 +52,16 @@ impl Shape {
     }
 }
 
-/// Its pages are copied on write, so creating or cloning a layer is cheap.
+/// Clones share its pages, so creating or cloning a layer is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct Layer {
     pub(crate) shape: Shape,
-    pub(crate) pages: Vec<Arc<[u8]>>,
+    pub(crate) pages: Vec<Page>,
 }
 
 impl Layer {
     pub(crate) fn new(shape: Shape) -> Self {
-        let zeros = |len: usize| Arc::from(vec![0; len]);
+        let zeros = |len: usize| Page::new(vec![0; len]);
         let full = (shape.bytes - 1) / PAGE;
         let mut pages = Vec::with_capacity(full + 1);
         if full > 0 {
@@ -89,10 +87,10 @@ impl Layer {
     }
 
     fn is_set(&self, bit: usize) -> bool {
-        self.pages[bit / 8 / PAGE][bit / 8 % PAGE] >> (bit % 8) & 1 == 1
+        self.pages[bit / 8 / PAGE].is_set((bit % (8 * PAGE)) as u32)
     }
 
     pub(crate) fn flip(&mut self, bit: usize) {
-        Arc::make_mut(&mut self.pages[bit / 8 / PAGE])[bit / 8 % PAGE] ^= 1 << (bit % 8);
+        self.pages[bit / 8 / PAGE].flip((bit % (8 * PAGE)) as u32);
     }
 }

@@ -10,6 +10,7 @@
 
 mod filter;
 mod layer;
+mod page;
 #[cfg(test)]
 mod tests;
 

@@ -55,3 +55,12 @@ fn a_filter_that_grows_is_copied_in_parts_and_undone() {
     inverses.into_iter().rev().for_each(|inverse| inverse.revert(&mut filter));
     assert!(parts(&filter) == before);
 }
+
+#[test]
+fn a_stored_filter_of_format_12_finds_its_items() {
+    let head = [7, 0.001_f64.to_bits(), 0, 8, 8, 10, 23].map(u64::to_le_bytes).concat();
+    let page = [&[0; 16][..], b"\x01\x1fJf\x08i\x86\xc41\xf2\x1d\xc2\x19\xcaEH\x01a\xd5\x06D\r\x80"].concat();
+    let mut filter = Filter::load(&head).unwrap();
+    filter.apply(&[PART, &page]).unwrap();
+    assert!((0..100_u64).filter(|item| filter.contains(&item.to_le_bytes())).eq(0..8));
+}

@@ -9,6 +9,10 @@ use crate::{Error, PATH_BYTES_LIMIT, quote};
 /// The RFC has no `=~`. So `a =~ b` becomes `a[MATCHES] == b`, with this name.
 pub(crate) const MATCHES: &str = "\0=~";
 
+/// The RFC rounds integers of this many characters or more. So they become strings with this prefix.
+const LONG_INTEGER_CHARS: usize = 16;
+const LONG_INTEGER: &str = "\0#";
+
 /// The brackets and parentheses that may contain each other, and the operators `&&` and `||` in a path. Both take stack.
 const NESTING_LIMIT: usize = 16;
 const OPERATORS_LIMIT: usize = 512;
@@ -60,19 +64,40 @@ impl Path {
     }
 }
 
-/// Rewrites what only Redis allows: any name after a dot, a dot before a bracket, and `=~`.
+/// The integer that a string literal stands for.
+pub(crate) fn long_integer(literal: &str) -> Option<i128> {
+    literal.strip_prefix(LONG_INTEGER)?.parse().ok()
+}
+
+/// Rewrites what only Redis allows: any name after a dot, a dot before a bracket, 64-bit integers, and `=~`.
 fn standard(path: &str) -> Result<String, Error> {
     let (mut out, mut rest) = (String::with_capacity(2 * path.len()), path.chars().peekable());
     let (mut depth, mut operator_chars) = (0_usize, 0);
     while let Some(next) = rest.next() {
         match next {
-            '"' | '\'' => copy_string(next, &mut rest, &mut out),
+            '"' | '\'' => copy_string(next, r"\/bfnrtu", &mut rest, &mut out),
             '=' if rest.next_if_eq(&'~').is_some() => {
                 push_name(MATCHES, &mut out);
                 out.push_str("==");
+                while rest.next_if(char::is_ascii_whitespace).is_some() {}
+                if let Some(delimiter) = rest.next_if(|next| matches!(next, '"' | '\'')) {
+                    // In a pattern, `\b` is a word boundary.
+                    copy_string(delimiter, r"\/fnrtu", &mut rest, &mut out);
+                }
             }
-            // All names end with a bracket by now, so a dot after a digit is a decimal point.
-            '.' if !out.ends_with(|last: char| last.is_ascii_digit()) => {
+            '-' | '0'..='9' => {
+                let more = std::iter::from_fn(|| {
+                    rest.next_if(|next| next.is_ascii_digit() || ".eE+-".contains(*next))
+                });
+                let number: String = [next].into_iter().chain(more).collect();
+                let is_index = || out.trim_end().ends_with(['[', ',', ':']);
+                if number.len() >= LONG_INTEGER_CHARS && number.parse::<i128>().is_ok() && !is_index() {
+                    out.push_str(&String::from_utf8_lossy(&quote(&[LONG_INTEGER, &number].concat())));
+                } else {
+                    out.push_str(&number);
+                }
+            }
+            '.' => {
                 out.push_str(if rest.next_if_eq(&'.').is_some() { ".." } else { "" });
                 let ends = if depth == 0 { ".[]()" } else { ".[]()<>=!&|, \t\r\n" };
                 let name: String =
@@ -106,13 +131,14 @@ fn push_name(name: &str, out: &mut String) {
 }
 
 /// Copies a string literal. A backslash that begins no escape, as in the pattern `\d`, stands for itself.
-fn copy_string(delimiter: char, rest: &mut Peekable<Chars<'_>>, out: &mut String) {
+fn copy_string(delimiter: char, escapes: &str, rest: &mut Peekable<Chars<'_>>, out: &mut String) {
     out.push(delimiter);
     while let Some(next) = rest.next() {
         out.push(next);
         match next {
-            '\\' => out
-                .push(rest.next_if(|next| *next == delimiter || r"\/bfnrtu".contains(*next)).unwrap_or('\\')),
+            '\\' => {
+                out.push(rest.next_if(|next| *next == delimiter || escapes.contains(*next)).unwrap_or('\\'))
+            }
             _ if next == delimiter => return,
             _ => {}
         }

@@ -2,7 +2,7 @@
 //!
 //! Effects are applied from the last and deepest location backwards, so none moves the value of a later one.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{collections::BTreeSet, iter, mem, ops::Range};
 
 use ringfort_store::store::extension::Effect;
 use rsonpath_syntax::{Segment, Selector};
@@ -18,14 +18,56 @@ use crate::{
 /// Each removal shifts its siblings. So from this many on, their common ancestor is replaced instead.
 const BULK_REMOVAL: usize = 64;
 
+/// Each change rewrites the text that it lies in. So from this many on, that text is replaced once.
+const BULK_REWRITE: usize = 8;
+
 /// The effects of a command may exceed the largest document by this many bytes.
 const EFFECT_BYTES_LIMIT: usize = 16 << 20;
+
+/// An effect whose path is not written yet.
+struct Change {
+    name: &'static [u8],
+    location: Location,
+    /// The quoted name of a new member of the value at `location`, or empty.
+    member: Vec<u8>,
+    operands: Vec<Vec<u8>>,
+}
+
+/// A location, and the text that replaces its value; `None` removes the value.
+type Replacement<'a> = (&'a [u32], Option<&'a [u8]>);
+
+impl Change {
+    /// `None` unless it replaces or removes a value below this depth.
+    fn replacement(&self, depth: usize) -> Option<Replacement<'_>> {
+        (matches!(self.name, SET | DEL) && self.member.is_empty() && self.location.len() > depth)
+            .then(|| (&self.location[..], self.operands.first().map(Vec::as_slice)))
+    }
+
+    fn into_effect(self, mut value: Json<'_>) -> Effect {
+        let mut path = b"$".to_vec();
+        let mut add_step =
+            |step: &[u8]| [b"[", step, b"]"].into_iter().for_each(|piece| path.extend_from_slice(piece));
+        for index in self.location {
+            let (name, child) = value.child(index as usize).expect("a match lies within its document");
+            if name.is_empty() {
+                add_step(index.to_string().as_bytes())
+            } else {
+                add_step(name)
+            }
+            value = child;
+        }
+        if !self.member.is_empty() {
+            add_step(&self.member);
+        }
+        [self.name.to_vec(), path].into_iter().chain(self.operands).collect()
+    }
+}
 
 /// The changes of one command to one document.
 pub struct Plan<'a> {
     budget: Budget<'a>,
     size_limit: usize,
-    effects: Vec<(Location, Effect)>,
+    changes: Vec<Change>,
     effect_bytes: usize,
     /// Bounds on the text that is added and removed.
     added: usize,
@@ -38,7 +80,7 @@ impl<'a> Plan<'a> {
         Self {
             budget: Budget::new(root),
             size_limit,
-            effects: Vec::new(),
+            changes: Vec::new(),
             effect_bytes: 0,
             added: 0,
             removed: 0,
@@ -67,7 +109,7 @@ impl<'a> Plan<'a> {
     /// For a path without matches, adds its last name to the objects that the rest matches. Returns whether there are any.
     pub fn create(&mut self, path: &Path, new: &Text) -> Result<bool, Error> {
         let Some((Segment::Child(last), rest)) = path.segments().split_last() else { return Ok(false) };
-        let before = self.effects.len();
+        let before = self.changes.len();
         for parent in distinct(self.budget.follow(rest, self.budget.root)?) {
             match (last.as_slice(), parent.value.kind()) {
                 ([Selector::Name(name)], Type::Object) => {
@@ -78,7 +120,7 @@ impl<'a> Plan<'a> {
                 _ => {}
             }
         }
-        Ok(self.effects.len() > before)
+        Ok(self.changes.len() > before)
     }
 
     /// Removes values other than the root. They must be as [`Plan::outermost`] returns them.
@@ -93,7 +135,8 @@ impl<'a> Plan<'a> {
             ancestor = ancestor.child(*index as usize).expect("a match has ancestors");
         }
         let mut text = Vec::new();
-        write_without(ancestor.value, ancestor.location.len(), matches, &mut text);
+        let removals: Vec<_> = matches.iter().map(|old| (&old.location[..], None)).collect();
+        rewrite(ancestor.value, ancestor.location.len(), &removals, &mut text);
         self.put(&ancestor, &text)
     }
 
@@ -141,8 +184,62 @@ impl<'a> Plan<'a> {
         {
             return Err(Error::TooLarge);
         }
-        self.effects.sort_by(|one, other| other.0.cmp(&one.0));
-        Ok(self.effects.into_iter().map(|(_, effect)| effect).collect())
+        self.changes.sort_by(|one, other| other.location.cmp(&one.location));
+        let (mut rest, mut effects) = (mem::take(&mut self.changes).into_iter().peekable(), Vec::new());
+        while let Some(first) = rest.next() {
+            let leaf = self.leaf_around(&first.location);
+            let more = iter::from_fn(|| {
+                rest.next_if(|next| {
+                    leaf.as_ref().is_some_and(|leaf| next.location.starts_with(&leaf.location))
+                })
+            });
+            let mut group: Vec<_> = iter::once(first).chain(more).collect();
+            if let Some(leaf) = leaf {
+                self.combine(&mut group, leaf)?;
+            }
+            for change in group {
+                let effect = change.into_effect(self.budget.root);
+                self.count_effect_bytes(effect[1].len())?;
+                effects.push(effect);
+            }
+        }
+        Ok(effects)
+    }
+
+    /// The outermost container around a location that is stored as text.
+    fn leaf_around(&self, location: &[u32]) -> Option<Match<'a>> {
+        let mut found = Match { value: self.budget.root, location: Location::new() };
+        for index in location {
+            if found.value.leaf().is_some() {
+                return Some(found);
+            }
+            found = found.child(*index as usize)?;
+        }
+        None
+    }
+
+    /// Makes one change of many within a leaf, or else charges for each.
+    fn combine(
+        &mut self,
+        group: &mut Vec<Change>,
+        Match { value, location }: Match<'_>,
+    ) -> Result<(), Error> {
+        if group.len() < BULK_REWRITE {
+            return Ok(());
+        }
+        let all: Option<Vec<_>> =
+            group.iter().rev().map(|change| change.replacement(location.len())).collect();
+        let Some(all) = all else { return self.budget.charge(group.len() * value.text_len()) };
+        let mut text = Vec::new();
+        rewrite(value, location.len(), &all, &mut text);
+        *group = vec![Change { name: SET, location, member: Vec::new(), operands: vec![text] }];
+        Ok(())
+    }
+
+    fn count_effect_bytes(&mut self, bytes: usize) -> Result<(), Error> {
+        self.effect_bytes += bytes;
+        let largest = self.size_limit.max(self.budget.root.text_len());
+        if self.effect_bytes > largest + EFFECT_BYTES_LIMIT { Err(Error::TooManyChanges) } else { Ok(()) }
     }
 
     fn patch(&mut self, old: &Match<'_>, patch: Json<'_>) -> Result<(), Error> {
@@ -196,36 +293,24 @@ impl<'a> Plan<'a> {
     /// Adds an effect on a value, or on its new member if `member` is a name. The operands count as added text.
     fn push(
         &mut self,
-        name: &[u8],
+        name: &'static [u8],
         target: &Match<'_>,
         member: &[u8],
         operands: &[&[u8]],
     ) -> Result<(), Error> {
-        let (mut path, mut value) = (b"$".to_vec(), self.budget.root);
-        let mut add_step =
-            |step: &[u8]| [b"[", step, b"]"].into_iter().for_each(|piece| path.extend_from_slice(piece));
-        for index in &target.location {
-            let (name, child) = value.child(*index as usize).expect("a match lies within its document");
-            if name.is_empty() {
-                add_step(index.to_string().as_bytes())
-            } else {
-                add_step(name)
-            }
-            value = child;
-        }
-        if !member.is_empty() {
-            add_step(member);
-            self.added += member.len() + 2;
-        }
-        let bytes: usize = operands.iter().map(|operand| operand.len()).sum();
-        self.added += bytes;
-        self.effect_bytes += path.len() + bytes + 16 * operands.len();
-        let largest = self.size_limit.max(self.budget.root.text_len());
-        if self.effects.len() == JSON_CHANGES_LIMIT || self.effect_bytes > largest + EFFECT_BYTES_LIMIT {
+        let bytes = member.len() + operands.iter().map(|operand| operand.len()).sum::<usize>();
+        self.added += bytes + if member.is_empty() { 0 } else { 2 };
+        self.count_effect_bytes(bytes + 16 * operands.len())?;
+        if self.changes.len() == JSON_CHANGES_LIMIT {
             return Err(Error::TooManyChanges);
         }
-        let words = [name.to_vec(), path].into_iter().chain(operands.iter().map(|operand| operand.to_vec()));
-        self.effects.push((target.location.clone(), words.collect()));
+        let operands = operands.iter().map(|operand| operand.to_vec()).collect();
+        self.changes.push(Change {
+            name,
+            location: target.location.clone(),
+            member: member.into(),
+            operands,
+        });
         Ok(())
     }
 }
@@ -242,17 +327,23 @@ fn check_depth(at: &Match<'_>, depth: usize) -> Result<(), Error> {
     if at.location.len() + depth > JSON_DEPTH_LIMIT { Err(Error::TooDeep) } else { Ok(()) }
 }
 
-/// Appends a value that lies at `depth`, without these matches within it.
-fn write_without(value: Json<'_>, depth: usize, mut matches: &[Match<'_>], out: &mut Vec<u8>) {
-    if matches.is_empty() {
-        return value.write(out);
+/// Appends a value that lies at `depth`, with these replacements, which are in the order of the text.
+fn rewrite(value: Json<'_>, depth: usize, mut all: &[Replacement<'_>], out: &mut Vec<u8>) {
+    match all.first() {
+        None => return value.write(out),
+        Some((location, Some(text))) if location.len() == depth => return out.extend_from_slice(text),
+        Some(_) => {}
     }
     let kept = value.children().zip(0..).filter_map(|((name, child), index)| {
         let within =
-            matches.split_off(..matches.iter().take_while(|found| found.location[depth] == index).count())?;
-        within.first().is_none_or(|found| found.location.len() > depth + 1).then_some((name, (child, within)))
+            all.split_off(..all.iter().take_while(|(location, _)| location[depth] == index).count())?;
+        let is_removed = within
+            .iter()
+            .take_while(|(location, _)| location.len() == depth + 1)
+            .any(|(_, text)| text.is_none());
+        (!is_removed).then_some((name, (child, within)))
     });
     write_container(out, value.kind() == Type::Object, kept, |(child, within), out| {
-        write_without(child, depth + 1, within, out)
+        rewrite(child, depth + 1, within, out)
     });
 }

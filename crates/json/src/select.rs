@@ -9,14 +9,21 @@ use rsonpath_syntax::{
 };
 use smallvec::SmallVec;
 
-use crate::{Error, Json, Number, PATH_STEPS_LIMIT, Path, Type, path::MATCHES, quote};
+use crate::{
+    Error, Json, Number, PATH_STEPS_LIMIT, Path, Type,
+    path::{MATCHES, long_integer},
+    quote,
+};
 
 /// The bytes that are scanned, compared or returned in one step.
 const BYTES_PER_STEP: usize = 16;
 
 /// The memory of a compiled pattern, and the steps that compiling it costs.
-const REGEX_BYTES_LIMIT: usize = 16 << 10;
+const REGEX_BYTES_LIMIT: usize = 64 << 10;
 const REGEX_STEPS: usize = 1_000;
+
+/// The compiled patterns that a command keeps.
+const PATTERNS_LIMIT: usize = 64;
 
 /// The indices of the children that lead from the root to a value.
 pub(crate) type Location = SmallVec<[u32; 4]>;
@@ -199,7 +206,8 @@ impl<'a> Budget<'a> {
             Comparable::AbsoluteSingularQuery(query) => (query, Some(self.root)),
             Comparable::Literal(literal) => {
                 *text = match literal {
-                    Literal::String(string) => quote(string.unquoted()),
+                    Literal::String(string) => long_integer(string.unquoted())
+                        .map_or_else(|| quote(string.unquoted()), |integer| integer.to_string().into()),
                     Literal::Number(JsonNumber::Int(integer)) => integer.as_i64().to_string().into(),
                     Literal::Number(JsonNumber::Float(float)) => {
                         Number::Float(float.as_f64()).to_string().into()
@@ -224,14 +232,12 @@ impl<'a> Budget<'a> {
     }
 
     fn is_match(&mut self, text: &str, pattern: &str) -> Result<bool, Error> {
-        // The time per byte grows with the compiled size, which only a counted repetition lifts above the pattern's length.
-        let counts = pattern.split('{').skip(1).filter_map(|rest| {
-            rest.split('}').next()?.split(',').filter_map(|count| count.trim().parse::<usize>().ok()).max()
-        });
-        let states = counts.fold(pattern.len(), |states, count| states.saturating_mul(count.max(1))).min(512);
-        self.charge(text.len() * states.max(BYTES_PER_STEP) / 2)?;
+        self.charge(text.len() * active_states(pattern, text.len()).max(BYTES_PER_STEP) / 2)?;
         if !self.patterns.contains_key(pattern) {
             self.charge((REGEX_STEPS + pattern.len()) * BYTES_PER_STEP)?;
+            if self.patterns.len() == PATTERNS_LIMIT {
+                self.patterns.clear();
+            }
             let regex = RegexBuilder::new(pattern).size_limit(REGEX_BYTES_LIMIT).build();
             self.patterns.insert(
                 pattern.into(),
@@ -242,6 +248,24 @@ impl<'a> Budget<'a> {
     }
 }
 
+/// A bound on the states that a search has for each byte. Only counted repetitions lift it above the pattern's length.
+fn active_states(pattern: &str, text_len: usize) -> usize {
+    let pieces = || pattern.split('{');
+    pieces()
+        .zip(pieces().skip(1))
+        .fold(pattern.len(), |states, (before, after)| {
+            let bounds = after.split('}').take(1).flat_map(|bounds| bounds.split(','));
+            let count: usize = bounds.filter_map(|count| count.trim().parse().ok()).fold(1, usize::max);
+            let repeats_many = before.trim_end().ends_with([')', '}', '*', '+', '?']);
+            if repeats_many {
+                states.saturating_mul(count)
+            } else {
+                states.saturating_add(count.min(text_len))
+            }
+        })
+        .min(REGEX_BYTES_LIMIT / 32)
+}
+
 fn is_container(value: Json<'_>) -> bool {
     matches!(value.kind(), Type::Array | Type::Object)
 }
@@ -249,7 +273,7 @@ fn is_container(value: Json<'_>) -> bool {
 /// Only numbers and strings have an order; other values are equal or not comparable.
 fn order(left: Json<'_>, right: Json<'_>) -> Option<Ordering> {
     match left.kind() {
-        Type::Number => Some(left.number()?.compare(right.number()?)),
+        Type::Number => left.compare_numbers(right),
         Type::String => Some(left.string()?.cmp(&right.string()?)),
         _ => left.equals(right).then_some(Ordering::Equal),
     }

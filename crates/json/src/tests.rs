@@ -79,6 +79,38 @@ fn paths_have_the_dialect_of_redis() {
 }
 
 #[test]
+fn filters_compare_64_bit_integers_exactly() {
+    for id in [1_234_567_890_123_456_789, i128::from(i64::MIN) + 1, i128::from(u64::MAX) - 1] {
+        let document = format!("[[{},0],[{id},1],[{},2]]", id - 1, id + 1);
+        let found = [format!("@[0]<{id}"), format!("{id} == @[0]"), format!("@[0] > {id}")]
+            .map(|filter| select(&document, &format!("$[?({filter})][1]")));
+        assert_eq!(found, [0, 1, 2].map(|index| Ok(json!([index]))));
+    }
+    assert_eq!(select("[0.5]", "$[?@==0.50000000000000000000]"), Ok(json!([0.5])));
+}
+
+#[test]
+fn ordinary_patterns_fit_the_budget() {
+    let rows = json!(vec![format!("{:>96}", "on 2024-01-02"); 2_000]);
+    for pattern in [r"\d{4}-\d{2}-\d{2}", "^.{1,500}$", r"\bon\b"] {
+        assert!(select(&rows.to_string(), &format!("$[?(@ =~ '{pattern}')]")).unwrap() == rows, "{pattern}");
+    }
+}
+
+#[test]
+fn many_changes_within_a_leaf_are_one_effect() {
+    let document = Document::new(text(json!(vec![vec![1; 900]; 3])).view());
+    let mut plan = Plan::new(document.root(), 1 << 30);
+    for old in plan.select(&Path::parse(b"$[1][*]").unwrap()).unwrap() {
+        plan.replace(&old, &text(2)).unwrap();
+    }
+    assert_eq!(
+        plan.finish().unwrap(),
+        [[b"JSON.SET".to_vec(), b"$[1]".to_vec(), text(json!(vec![2; 900])).bytes]]
+    );
+}
+
+#[test]
 fn random_paths_and_texts_never_panic() {
     let pieces: Vec<_> = r#"$ . .. [ ] [? ( ) @ * ' " \ \u d800 a é 0 -1 1e9 99999999999999999999 : , == =~ < && || ! { } true null"#.split(' ').chain([" "]).collect();
     let (rng, mut valid) = (&mut Rng::with_seed(1), 0);

@@ -117,6 +117,14 @@ impl<'a> Json<'a> {
         text.parse().ok().map(Number::Integer).or_else(float)
     }
 
+    /// Compares two numbers by value. Unsigned 64-bit integers are exact too.
+    pub(crate) fn compare_numbers(self, other: Json<'_>) -> Option<Ordering> {
+        let integer = |value: Json<'_>| str::from_utf8(value.leaf()?).ok()?.parse::<i128>().ok();
+        let exact =
+            || integer(self).zip(integer(other)).map_or(Ordering::Equal, |(one, other)| one.cmp(&other));
+        Some(self.number()?.compare(other.number()?).then_with(exact))
+    }
+
     /// Its characters, if it is a string.
     pub fn string(self) -> Option<Cow<'a, str>> {
         match self.leaf()? {
@@ -199,9 +207,7 @@ impl<'a> Json<'a> {
     pub fn equals(self, other: Json<'_>) -> bool {
         match self.kind() {
             kind if kind != other.kind() => false,
-            Type::Number => {
-                self.number().zip(other.number()).is_some_and(|(one, other)| one.compare(other).is_eq())
-            }
+            Type::Number => self.compare_numbers(other).is_some_and(Ordering::is_eq),
             Type::Array | Type::Object if self.count() != other.count() => false,
             Type::Array => self.children().zip(other.children()).all(|(one, other)| one.1.equals(other.1)),
             Type::Object => {

@@ -219,6 +219,7 @@ fn delete(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
 fn clear(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
     let (path, mut entry) = (path_of(args, 3)?, cx.db.edit(cx.keys[0]));
     let mut plan = Plan::new(document(entry.value())?.ok_or(NO_KEY)?, cx.limits.json_max_document_size);
+    let mut count = 0;
     for found in plan.outermost(&path)? {
         let empty: &[u8] = match (found.value.kind(), found.value.count(), found.value.number()) {
             (Type::Array, 1.., _) => b"[]",
@@ -227,8 +228,9 @@ fn clear(cx: &mut Cx<'_>, args: Args<'_>) -> Result<Done, CommandError> {
             _ => continue,
         };
         plan.replace(&found, &Text::parse(empty)?)?;
+        count += 1;
     }
     let effects = plan.finish()?;
-    cx.out.count(effects.len());
+    cx.out.count(count);
     extensions::change(&mut entry, &effects)
 }
