@@ -297,6 +297,9 @@ def test_two_healthy_nodes_take_all_writes_while_the_disk_of_the_third_fails():
         for number in range(6):
             assert call(healthy, "SET", f"large:{number}", os.urandom(2 * MIB)) == "OK"
         resource.prlimit(failing.started().pid, resource.RLIMIT_FSIZE, (MIB, MIB))
+        # Small writes might still fit into a new segment.
+        for key in KEYS:
+            call(healthy, "SET", key, os.urandom(MIB // 16))
         cluster.until("all shards take writes", lambda: all(call(healthy, "SET", key, "v") == "OK" for key in KEYS))
         cluster.until("the primaries have moved", lambda: cluster.seen(failing, healthy)["primary_of"] == 0)
         restart(cluster)
