@@ -1,6 +1,7 @@
 //! Measures how long writes to the Raft log take, to scale timeouts and to report a slow disk.
 
 use std::{
+    collections::VecDeque,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -36,6 +37,8 @@ pub(super) struct Latency(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    /// When each unfinished request was queued. The log's queue bounds them.
+    queued: VecDeque<Instant>,
     /// When the write in progress began.
     began: Option<Instant>,
     /// When the last write ended.
@@ -48,6 +51,20 @@ struct State {
 }
 
 impl Latency {
+    pub(super) fn note_queued(&self) {
+        self.state().queued.push_back(Instant::now());
+    }
+
+    /// Notes that this many of the oldest requests are finished.
+    pub(super) fn note_finished(&self, requests: usize) {
+        self.state().queued.drain(..requests);
+    }
+
+    /// How long the oldest unfinished request has waited.
+    pub(super) fn longest_wait(&self) -> Duration {
+        self.state().queued.front().map_or(Duration::ZERO, |queued| queued.elapsed())
+    }
+
     /// Runs a write and records how long it takes.
     pub(super) fn measure<T>(&self, write: impl FnOnce() -> T) -> T {
         self.state().began = Some(Instant::now());

@@ -132,6 +132,7 @@ impl Log {
     }
 
     fn request(&self, records: Vec<Record>, then: Then) -> io::Result<()> {
+        self.latency.note_queued();
         if host::send(&self.requests, Request { records, then }) { Ok(()) } else { Err(ended()) }
     }
 }
@@ -157,12 +158,14 @@ fn write_all(mut file: LogFile, waiting: &Receiver<Request>, crowded: &AtomicBoo
         // Nobody waits for these records. They are written along with the next that somebody waits for, or when there
         // are many of them.
         if !urgent && unwritten.len() < ENTRIES_AT_ONCE {
+            latency.note_finished(answers.len());
             continue;
         }
         let written = match std::mem::take(&mut unwritten) {
             none if none.is_empty() => Ok(()),
             records => latency.measure(|| file.write(records)),
         };
+        latency.note_finished(answers.len());
         crowded.store(file.is_crowded(), Ordering::Relaxed);
         if let Err(error) = &written {
             tracing::error!(%error, "cannot write the Raft log; this node stops taking part in Raft");

@@ -27,7 +27,7 @@ use crate::{
     topology::Topology,
 };
 
-/// The newest topology that this node has applied, for all its readers.
+/// The newest topology that this node knows, for all its readers.
 #[derive(Clone)]
 pub(super) struct Published {
     pub(super) topology: Arc<ArcSwap<Topology>>,
@@ -43,10 +43,16 @@ impl Published {
         }
     }
 
-    fn publish(&self, topology: Topology) {
-        let version = topology.version;
-        self.topology.store(Arc::new(topology));
-        self.version.send_replace(version);
+    /// Ignores a topology that is not newer, since the log may be [behind](super::stalled).
+    pub(super) fn publish(&self, topology: &Arc<Topology>) {
+        self.version.send_if_modified(|version| {
+            let is_newer = topology.version > *version;
+            if is_newer {
+                *version = topology.version;
+                self.topology.store(Arc::clone(topology));
+            }
+            is_newer
+        });
     }
 }
 
@@ -54,6 +60,7 @@ impl Published {
 pub(super) struct Machine {
     log: Log,
     published: Published,
+    topology: Arc<Topology>,
     applied: Option<LogId>,
     membership: Membership,
     tell_directives: TellDirectives,
@@ -61,10 +68,16 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn new(log: Log, published: Published, tell_directives: TellDirectives) -> Self {
-        Self { log, published, applied: None, membership: Membership::default(), tell_directives }
+        let topology = published.topology.load_full();
+        Self { log, published, topology, applied: None, membership: Membership::default(), tell_directives }
     }
 
-    fn apply_change(&self, proposal: &Proposal) -> Result<Outcome, Refused> {
+    fn set_topology(&mut self, topology: Topology) {
+        self.topology = Arc::new(topology);
+        self.published.publish(&self.topology);
+    }
+
+    fn apply_change(&mut self, proposal: &Proposal) -> Result<Outcome, Refused> {
         let Proposal { change, wall_ms, .. } = proposal;
         // This death was decided by the council of one configuration. If the log has a newer one by now, its voters may
         // have given the incarnation a lease.
@@ -73,7 +86,7 @@ impl Machine {
         {
             return Err(Refused::Stale);
         }
-        let before = self.published.topology.load_full();
+        let before = Arc::clone(&self.topology);
         let mut next = Topology::clone(&before);
         let result = next.apply(change);
         if next.version != before.version {
@@ -86,7 +99,7 @@ impl Machine {
                 }
                 next.track_out_of_sync(*wall_ms);
             }
-            self.published.publish(next);
+            self.set_topology(next);
         }
         match change {
             Change::Upload(part) if part.is_last && result.is_ok() => {
@@ -129,7 +142,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        Builder { log: self.log.clone(), meta, topology: self.published.topology.load_full() }
+        Builder { log: self.log.clone(), meta, topology: Arc::clone(&self.topology) }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, topology: Topology) -> io::Result<()> {
@@ -141,7 +154,7 @@ impl RaftStateMachine<Types> for Machine {
         }
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.published.publish(stored.topology);
+        self.set_topology(stored.topology);
         Ok(())
     }
 

@@ -42,6 +42,7 @@ mod propose;
 mod raising;
 mod reconcile;
 mod recover;
+mod stalled;
 #[cfg(test)]
 mod tests;
 mod types;

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ringfort_cluster::Member;
+use tokio::sync::Mutex;
 
 use super::Control;
 use crate::{
@@ -54,11 +55,20 @@ impl Control {
         }
     }
 
-    /// Maintains [`Condition::SlowDisk`].
+    /// Maintains [`Condition::SlowDisk`], and keeps the topology current while the disk hangs.
     pub(super) async fn watch_disk(self: Arc<Self>) {
-        let mut was_slow = false;
+        let (mut was_slow, polling) = (false, Arc::new(Mutex::new(())));
         loop {
             ticks::tick(CHECK).await;
+            if self.council.is_stalled()
+                && let Ok(guard) = Arc::clone(&polling).try_lock_owned()
+            {
+                let this = Arc::clone(&self);
+                tasks::control("stalled log", async move {
+                    this.council.poll_while_stalled().await;
+                    drop(guard);
+                });
+            }
             let slow = self.council.check_disk();
             if std::mem::replace(&mut was_slow, slow.is_some()) == slow.is_some() {
                 continue;

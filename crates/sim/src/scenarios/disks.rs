@@ -92,3 +92,25 @@ fn the_leader_dies_while_all_disks_are_full() {
         cluster.settle().await;
     });
 }
+
+#[test]
+fn a_node_whose_disk_hangs_follows_the_topology() {
+    sim::run(2, async || {
+        let cluster = Cluster::of(3, &[]).await;
+        cluster.pause_thread(2, "raft-log");
+        let before = cluster.topology().version;
+        for _ in 0..5 {
+            let node = cluster.add(&["--join", &Cluster::address(0)]);
+            cluster.start(node);
+            sim::until(10_000, "a new node is ready", async || cluster.is_ready(node).await).await;
+            sim::sleep(1_000).await;
+        }
+        assert!(cluster.topology().version.0 > before.0 + 32, "the changes exceed a batch of Raft");
+        let is_current =
+            async || cluster.state(2).unwrap().topology.load().version == cluster.topology().version;
+        sim::until(3_000, "it has all changes", is_current).await;
+        keep_writing(&cluster, 2, 0, 3_000).await;
+        cluster.resume(2);
+        cluster.settle().await;
+    });
+}
