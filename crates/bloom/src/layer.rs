@@ -42,7 +42,7 @@ impl Shape {
         is_valid.then_some(Self { capacity, items, probes, bytes: bytes as usize })
     }
 
-    /// The bits of an item. Each is mixed anew, since plain double hashing misses low error rates in small arrays.
+    /// The bit positions of an item. Each probe is rehashed: in a small array, plain double hashing gives too many false positives.
     fn bits(self, [start, step]: Hash) -> impl Iterator<Item = usize> {
         (0..self.probes).map(move |probe| {
             let word = start.wrapping_add(probe.wrapping_mul(step));

@@ -1,9 +1,9 @@
 //! Applies `fill-rule` to a client's `GET`, which becomes a [`fill::READ`].
 //!
-//! A wait must never hold up the `SET` that ends it. Therefore:
+//! A waiting `GET` could delay the `SET` that it waits for. Two rules limit that:
 //! - Only a lone command waits, and only until another one arrives. Many callers may share the connection.
-//! - A connection that has a lease does not wait. So waits form no cycle, and a pool keeps a free connection. But a pool would
-//!   then hand that connection to one caller after another, so every second miss of the same busy key waits briefly.
+//! - A connection that has a lease gets nil at once for a key that is being filled, so two fillers do not wait for each other.
+//!   Every second such miss of the same key waits briefly. Otherwise a pool would lend this connection to all callers in turn.
 
 use ringfort_cluster::codec;
 use ringfort_protocol::{Args, OwnedArgs};

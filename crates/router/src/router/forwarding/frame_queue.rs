@@ -25,7 +25,7 @@ pub struct FrameQueue {
 }
 
 impl FrameQueue {
-    /// The buffer to append copied bytes to. What is in it already must stay as it is.
+    /// The buffer at the end of the queue. Callers may only append to it.
     #[inline]
     pub fn tail(&mut self) -> &mut Vec<u8> {
         self.copied.tail()

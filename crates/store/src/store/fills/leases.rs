@@ -25,7 +25,8 @@ const FILL_LEASES_LIMIT: usize = 16 << 20;
 /// The memory of a lease without its name.
 const LEASE_BYTES: usize = 128;
 
-/// A lease is remembered for this many milliseconds after it has run out. Under a rule, nobody waits for its key meanwhile.
+/// How long an expired lease is kept, in milliseconds. Its token stays valid. If a `GET` that missed had the lease, further
+/// misses of the key return nil without waiting.
 const GRACE_MS: u64 = 10_000;
 
 /// A read that is willing to fill its key.
