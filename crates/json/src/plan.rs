@@ -2,7 +2,11 @@
 //!
 //! Effects are applied from the last and deepest location backwards, so none moves the value of a later one.
 
-use std::{collections::BTreeSet, iter, mem, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter, mem,
+    ops::Range,
+};
 
 use ringfort_store::store::extension::Effect;
 use rsonpath_syntax::{Segment, Selector};
@@ -243,8 +247,13 @@ impl<'a> Plan<'a> {
     }
 
     fn patch(&mut self, old: &Match<'_>, patch: Json<'_>) -> Result<(), Error> {
-        if (old.value.kind(), patch.kind()) != (Type::Object, Type::Object) {
-            let text = self.without_nulls(patch)?;
+        let removes = |(name, value): &(&[u8], Json<'_>)| {
+            value.kind() == Type::Null && old.value.member(name).is_some()
+        };
+        if (old.value.kind(), patch.kind()) != (Type::Object, Type::Object)
+            || patch.children().filter(removes).count() >= BULK_REMOVAL
+        {
+            let text = self.merged(Some(old.value), patch)?;
             return self.put(old, &text);
         }
         for (name, value) in patch.children() {
@@ -252,36 +261,21 @@ impl<'a> Plan<'a> {
             match (old.value.member(name), value.kind()) {
                 (None, Type::Null) => {}
                 (None, _) => {
-                    let text = self.without_nulls(value)?;
+                    let text = self.merged(None, value)?;
                     self.push(SET, old, name, &[&text])?;
                 }
-                (Some((index, member)), Type::Null) => {
-                    // The later members move.
-                    self.budget.charge((old.value.count() - index) / 8)?;
-                    self.remove(&[old.with_child(index, member)])?;
-                }
+                (Some((index, member)), Type::Null) => self.remove(&[old.with_child(index, member)])?,
                 (Some((index, member)), _) => self.patch(&old.with_child(index, member), value)?,
             }
         }
         Ok(())
     }
 
-    /// What a patch makes of a missing value.
-    fn without_nulls(&mut self, patch: Json<'_>) -> Result<Vec<u8>, Error> {
-        fn write(patch: Json<'_>, out: &mut Vec<u8>) {
-            match patch.kind() {
-                Type::Object => write_container(
-                    out,
-                    true,
-                    patch.children().filter(|(_, value)| value.kind() != Type::Null),
-                    write,
-                ),
-                _ => patch.write(out),
-            }
-        }
+    /// The text that a patch makes of a value, or of a missing one.
+    fn merged(&mut self, old: Option<Json<'_>>, patch: Json<'_>) -> Result<Vec<u8>, Error> {
         let mut text = Vec::new();
-        write(patch, &mut text);
-        self.budget.charge(patch.text_len() - text.len())?;
+        write_merged(old, patch, &mut text);
+        self.budget.charge(patch.text_len().saturating_sub(text.len()))?;
         Ok(text)
     }
 
@@ -345,5 +339,31 @@ fn rewrite(value: Json<'_>, depth: usize, mut all: &[Replacement<'_>], out: &mut
     });
     write_container(out, value.kind() == Type::Object, kept, |(child, within), out| {
         rewrite(child, depth + 1, within, out)
+    });
+}
+
+/// Appends the result of a merge patch. Existing members keep their order, and new ones follow.
+fn write_merged(old: Option<Json<'_>>, patch: Json<'_>, out: &mut Vec<u8>) {
+    if patch.kind() != Type::Object {
+        return patch.write(out);
+    }
+    let old = old.filter(|old| old.kind() == Type::Object);
+    let (mut changed, mut added) = (BTreeMap::new(), Vec::new());
+    for (name, value) in patch.children() {
+        match old.and_then(|old| old.member(name)) {
+            Some((index, _)) => _ = changed.insert(index, value),
+            None => added.push((name, (None, Some(value)))),
+        }
+    }
+    let members = old
+        .into_iter()
+        .flat_map(Json::children)
+        .enumerate()
+        .map(|(index, (name, member))| (name, (Some(member), changed.remove(&index))))
+        .chain(added)
+        .filter(|(_, (_, patch))| patch.is_none_or(|patch| patch.kind() != Type::Null));
+    write_container(out, true, members, |(old, patch), out| match patch {
+        Some(patch) => write_merged(old, patch, out),
+        None => old.expect("a member without a patch exists").write(out),
     });
 }

@@ -138,6 +138,23 @@ fn merge(target: &mut Value, patch: &Value) {
     *target = merged.into();
 }
 
+#[test]
+fn a_merge_removes_many_members_by_one_effect() {
+    let mut expected: Value =
+        (0..40_000).map(|n| (n.to_string(), json!({"a": n, "b": null, "c": 1}))).collect();
+    let mut patch: Value = (0..20_100).map(|n| ((2 * n).to_string(), Value::Null)).collect();
+    (patch["1"], patch["new"]) =
+        (json!({"a": {"x": null}, "c": null, "d": [null]}), json!({"a": null, "b": 2}));
+    let mut document = Document::new(text(&expected).view());
+    let mut plan = Plan::new(document.root(), 1 << 30);
+    let root = plan.outermost(&Path::parse(b"$").unwrap()).unwrap();
+    plan.merge(&root, &text(&patch)).unwrap();
+    let [effect] = &plan.finish().unwrap()[..] else { panic!("more than one effect") };
+    document.apply(&effect.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap();
+    merge(&mut expected, &patch);
+    assert!(document.root().text() == text(&expected).bytes);
+}
+
 /// Calls `change` for each value at this depth, and removes those for which it returns false.
 fn retain(value: &mut Value, depth: usize, change: &impl Fn(&mut Value) -> bool) -> bool {
     match value {
