@@ -59,6 +59,16 @@ def test_later_misses_get_the_value_of_the_first(shared, clients, fill):
     assert (total(shared, "all", "fill_leases"), total(shared, "all", "fills_saved")) == (1, 8)
 
 
+def test_the_slow_log_shows_a_get_as_it_was_sent(clients):
+    assert clients[0]("CONFIG", "SET", "slowlog-log-slower-than", 0) == "OK"
+    assert {clients[0]("GET", f"page:slow{number}") for number in range(20)} == {None}
+    assert clients[0]("CONFIG", "SET", "slowlog-log-slower-than", 10_000) == "OK"
+    logged = {tuple(entry[3]) for client in clients[:3] for entry in client("SLOWLOG", "GET", -1)}
+    assert {args for args in logged if b"page:slow" in b"".join(args)} == {
+        (b"GET", b"page:slow%d" % number) for number in range(20)
+    }
+
+
 def test_only_a_lone_get_waits_and_only_until_its_client_goes_on(shared, clients):
     get = ("GET", "page:1")
     assert clients[-1](*get) is None

@@ -6,7 +6,7 @@ use std::mem;
 
 use super::Router;
 use crate::{
-    commands::{Command, Flags, error::is_refusal, full_name, names},
+    commands::{Command, Flags, error::is_refusal, fill, full_name, names},
     node::Node,
     store::Lookups,
     telemetry::{
@@ -209,6 +209,7 @@ impl Router {
 
     /// Adds an entry to the command log. `peer` and `name` are the client's address and name.
     pub fn note_command(&self, kind: Kind, value: u64, args: Vec<Vec<u8>>, peer: String, name: String) {
+        let args = fill::as_logged(args);
         let entry = Entry { id: 0, time: self.now.wall / 1_000, value, args, peer, name };
         self.node.commandlog.of(kind).note(entry, self.settings.commandlog_max_len(kind));
     }

@@ -112,6 +112,15 @@ pub fn as_sent<'a>(command: &'static Command, args: Args<'a>) -> (&'static Comma
     }
 }
 
+/// The arguments as the client has sent them, for the command log.
+pub fn as_logged(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    if args.first().is_some_and(|name| name == READ.name.as_bytes()) {
+        args[0] = b"GET".into();
+        args.truncate(2);
+    }
+    args
+}
+
 /// The command that a waiter has to run to get its value, if its reply says so.
 ///
 /// All waiters are answered at once, and each reply is a copy. An ordinary read shares the memory of a large value instead.
