@@ -131,6 +131,11 @@ impl Workers {
         lock(&self.running).len()
     }
 
+    /// For how long the oldest registered script has been running.
+    pub(in crate::router) fn longest_run(&self, now: BootTime) -> Option<Duration> {
+        lock(&self.running).iter().map(|run| now.since(run.began)).max()
+    }
+
     /// Logs each script once that has run for `patience`.
     pub(in crate::router) fn log_slow_scripts(&self, now: BootTime, patience: Duration) {
         for run in lock(&self.running).iter().filter(|run| now.since(run.began) >= patience) {

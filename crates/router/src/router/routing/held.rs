@@ -266,15 +266,23 @@ impl Router {
     }
 
     /// Whether a request has waited for `busy-reply-threshold`, and a script on a worker uses one of its shards.
+    ///
+    /// The request may have waited for something else, such as backpressure. So a script that has run for less than the
+    /// threshold counts only once the request cannot wait any longer.
     fn is_stalled_by_script(&self, pending: &Pending) -> bool {
         let threshold = Duration::from_millis(self.settings.busy_reply_threshold);
         let is_lent = |shard: &ShardId| self.node.store.lock(*shard).core.role == Role::Lent;
         // A long request waits for its shards by this message.
         let awaited = shard_of(pending.request.args.as_args(), self.node.store.shards())
             .filter(|_| matches!(pending.request.command.run, Run::InShard(MessageKind::Served)));
+        let now = self.now.instant();
+        let is_to_blame = |running: Duration| {
+            running >= threshold
+                || pending.arrival.is_overdue(now) && !pending.request.as_request().may_wait()
+        };
         !threshold.is_zero()
-            && pending.arrival.elapsed(self.now.instant()) >= threshold
-            && self.shared.workers().count_runs() > 0
+            && pending.arrival.elapsed(now) >= threshold
+            && self.shared.workers().longest_run(now).is_some_and(is_to_blame)
             && pending.shards.iter().chain(&awaited).any(is_lent)
     }
 

@@ -1,8 +1,12 @@
 //! Scripts whose keys are on several nodes, or that find out late what they need.
 
+use ringfort_cluster::ShardId;
 use ringfort_protocol::OwnedArgs;
 
-use super::{super::scripts::Behavior, *};
+use super::{
+    super::{execution::workers::Run, scripts::Behavior},
+    *,
+};
 use crate::commands::{find, transactions::request::Call};
 
 impl Cluster {
@@ -103,7 +107,7 @@ fn a_script_that_has_changed_a_large_value_restarts_without_a_trace() {
         assert!(!cluster.run(client, command).starts_with('-'), "{command}");
     }
     let node = Arc::clone(&cluster.routers[0].node);
-    let (shard, key) = (ringfort_cluster::ShardId(0), node.store.key(jobs.as_bytes()));
+    let (shard, key) = (ShardId(0), node.store.key(jobs.as_bytes()));
     let mark = node.store.lock(shard).core.watch(0, key, true, 0);
     let visible = || {
         let shard = node.store.lock(shard);
@@ -170,9 +174,27 @@ fn a_long_script_runs_on_a_worker() {
     assert_eq!(cluster.replies(0), ":2 ");
     cluster.feed(client, &format!("get {key}"));
     assert_eq!(cluster.replies(client), "$2 xy ");
-    assert_eq!(node.store.lock(ringfort_cluster::ShardId(0)).core.role, Role::Primary);
+    assert_eq!(node.store.lock(ShardId(0)).core.role, Role::Primary);
     // It was quick, so the next one runs on the loop.
     assert_eq!(cluster.eval(0, script, &[&key], &[]), ":2 ");
     assert!(!cluster.routers[0].run_queued_jobs());
     assert_eq!(cluster.under_way(), 0);
+}
+
+#[test]
+fn a_request_that_has_waited_for_something_else_is_not_refused_for_a_short_script() {
+    let mut cluster = Cluster::new(1);
+    let node = Arc::clone(&cluster.routers[0].node);
+    node.config.change(&[("busy-reply-threshold", "100")]).unwrap();
+    let _lent = node.store.lend(&mut node.store.lock(ShardId(0)));
+    let replies_after = |cluster: &mut Cluster, millis: u64| {
+        cluster.clock.0.fetch_add(millis, Ordering::Relaxed);
+        cluster.routers[0].begin_turn();
+        cluster.finish_eval(0)
+    };
+    cluster.feed(0, &format!("set {} 1", key_of(0, 0)));
+    assert_eq!(replies_after(&mut cluster, 200), "");
+    cluster.routers[0].shared.workers().begin(&Run::new(&node));
+    assert_eq!(replies_after(&mut cluster, 99), "");
+    assert!(replies_after(&mut cluster, 1).starts_with("-BUSY"));
 }
