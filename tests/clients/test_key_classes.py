@@ -1,6 +1,7 @@
 """Key classes: kept keys survive a full cache, and a class stays within its share."""
 
 import concurrent.futures
+import contextlib
 import json
 import shlex
 import signal
@@ -123,6 +124,28 @@ def test_long_scripts_that_queue_for_a_worker_wait_for_eviction():
     # Four scripts run at a time on each node.
     with cache([Shape(16)] * 3) as cluster, limits_hold(cluster, value_size=4 * MIB):
         assert in_parallel(cluster, 240, lambda number: [("EVAL", script, 1, number, "v" * 10_000)] * 2) == set()
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+@pytest.mark.parametrize("in_multi", [False, True], ids=["alone", "in MULTI"])
+def test_long_commands_that_queue_for_a_worker_stay_within_the_limit(policy, in_multi):
+    def commands(number):
+        copy = ("COPY", f"source:{{{number % 6}}}", f"copy:{{{number % 6}}}{number}")
+        return [("MULTI",), copy, ("EXEC",)] if in_multi else [copy]
+
+    with cache([Shape(32)], policy, "--key-classes", "sources prefix=source: keep") as cluster:
+        [node], members = cluster.nodes, [b"%01000d" % number for number in range(1_500)]
+        with node.connect() as client:
+            assert run(client, [("SADD", f"source:{{{number}}}", *members) for number in range(6)]) == []
+        # Four copies of less than 2 MiB run at a time.
+        with limits_hold(cluster, value_size=8 * MIB), contextlib.ExitStack() as stack:
+            clients = [stack.enter_context(node.connect(timeout=PATIENCE)) for _ in range(240)]
+            for number, client in enumerate(clients):
+                client.send(*commands(number))
+            replies = [[client.read() for _ in commands(0)] for client in clients]
+        refused = [reply for reply in replies if reply[-1] not in (1, [1])]
+        assert all("OOM" in str(reply) for reply in refused), refused
+        assert bool(refused) == (policy == "noeviction")
 
 
 def test_a_new_share_shrinks_a_class_without_any_write(cluster):

@@ -467,8 +467,9 @@ impl Source {
         else {
             return;
         };
+        let mut may_finish = false;
         let is_finished = loop {
-            if self.out.len() >= OUT_LIMIT {
+            if self.out.len() >= OUT_LIMIT && !may_finish {
                 break false;
             }
             let Some(mut shard) = self.lock(node, id) else { break false };
@@ -510,6 +511,9 @@ impl Source {
             if end == sent {
                 break true;
             }
+            // The few records behind a large one may evict its key. If they waited for the shard's next turn, the replica
+            // would hold an evicted value for every shard.
+            may_finish = len > BATCH && end.0 - sent.0 <= BATCH as u64;
         };
         if is_finished {
             self.unfinished.remove(&id);
@@ -812,6 +816,20 @@ mod tests {
             }
             tell(&mut source, &topology, Kind::Applied, Offset(1));
             assert_eq!(shard.core.acks.of(source.to), (!is_denied).then(|| shard.core.log.end()));
+        }
+    }
+
+    #[test]
+    fn small_records_are_sent_with_a_large_one_that_fills_the_buffer() {
+        for (second, messages) in [(10, 2), (2 * BATCH, 1)] {
+            let (node, topology, mut source) = asked();
+            tell(&mut source, &topology, Kind::Have, Offset(0));
+            assert_eq!(said(&mut source), [Kind::Follow]);
+            for len in [OUT_LIMIT, second] {
+                node.store.lock(SHARD).core.log_note([&b"PING"[..], &vec![0; len]].into_iter());
+            }
+            source.pump(SHARD);
+            assert_eq!(said(&mut source), vec![Kind::Records; messages]);
         }
     }
 

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::eviction::Trigger;
 use crate::{
-    commands::{CommandError, transactions::request::Call},
+    commands::{CommandError, Flags, Run, transactions::request::Call},
     router::Router,
     store::{
         Key, Store,
@@ -37,6 +37,21 @@ impl Router {
     #[inline]
     pub(in crate::router) fn room_for(&mut self, keys: &[Key<'_>], calls: &[Call<'_>]) -> Room {
         if self.is_under_pressure() { self.room_for_calls(keys, calls) } else { Room::Free }
+    }
+
+    /// Like [`Router::room_for`], for commands of any kind. A script may have to wait here, but is refused only at its first
+    /// write.
+    pub(in crate::router) fn room_for_transaction(&mut self, keys: &[Key<'_>], calls: &[Call<'_>]) -> Room {
+        let is_writing_script = |call: &Call<'_>| {
+            matches!(call.command.run, Run::Script(_)) && !call.command.flags.has(Flags::READONLY)
+        };
+        if calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM)) {
+            self.room_for(keys, calls)
+        } else if calls.iter().any(is_writing_script) && self.make_room(keys) == Room::Later {
+            Room::Later
+        } else {
+            Room::Free
+        }
     }
 
     #[cold]

@@ -9,7 +9,7 @@ use super::execute::refuse;
 use crate::{
     clients::PortKind,
     commands::{
-        Flags, Reply, Run,
+        Reply, Run,
         transactions::request::{Call, Condition, Transaction, discarded},
     },
     router::{
@@ -120,11 +120,7 @@ impl Router {
         id: Option<PendingId>,
         out: &mut Reply,
     ) -> Executed {
-        if self.node.store.throttles.may_apply()
-            && transaction.calls.iter().any(|call| call.command.may_write())
-            && self.must_wait_for_replicas(keys, id)
-            || transaction.calls.iter().any(|call| self.must_wait_for_messages(call.command))
-        {
+        if self.are_throttled(&transaction.calls, keys, id) {
             return Executed::NotServing;
         }
         match self.quorum_for(keys) {
@@ -136,16 +132,10 @@ impl Router {
                     .map_or(Executed::NotServing, |error| refuse(&discarded(&error), out));
             }
         }
-        let needs_memory = transaction.calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM));
-        let has_scripts = || transaction.calls.iter().any(|call| matches!(call.command.run, Run::Script(_)));
-        if needs_memory {
-            match self.room_for(keys, &transaction.calls) {
-                Room::Free => {}
-                Room::Later => return Executed::NotServing,
-                Room::Full(class) => return refuse(&discarded(&out_of_memory(&self.node.store, class)), out),
-            }
-        } else if has_scripts() && self.make_room(keys) == Room::Later {
-            return Executed::NotServing;
+        match self.room_for_transaction(keys, &transaction.calls) {
+            Room::Free => {}
+            Room::Later => return Executed::NotServing,
+            Room::Full(class) => return refuse(&discarded(&out_of_memory(&self.node.store, class)), out),
         }
         self.run_in_place(request, transaction, keys, id, out)
     }

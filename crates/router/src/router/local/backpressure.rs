@@ -10,7 +10,7 @@ use ringfort_cluster::ShardId;
 use ringfort_journal::Restriction;
 
 use crate::{
-    commands::{Command, Run},
+    commands::{Command, Run, transactions::request::Call},
     router::{PendingId, Request, Router, ShardIds},
     store::{Key, quota::Quota, throttle::Priority},
 };
@@ -44,6 +44,15 @@ impl Router {
             }
             _ => false,
         }
+    }
+
+    /// Whether the commands of a transaction, which use `keys`, have to wait.
+    #[inline]
+    pub(super) fn are_throttled(&self, calls: &[Call<'_>], keys: &[Key<'_>], id: Option<PendingId>) -> bool {
+        self.node.store.throttles.may_apply()
+            && calls.iter().any(|call| call.command.may_write())
+            && !self.is_admitted(keys, id)
+            || calls.iter().any(|call| self.must_wait_for_messages(call.command))
     }
 
     /// Whether a command has to wait because it may publish, or cause keyspace events or invalidations.

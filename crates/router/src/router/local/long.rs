@@ -11,17 +11,20 @@ use ringfort_protocol::Args;
 use super::lend::{RunInputs, RunResult, is_script, transaction_of};
 use crate::{
     commands::{
-        Command, Flags, Run,
+        Command, CommandError, Flags, Run,
         long::LONG_BYTES,
-        transactions::{message::Message, request::Call},
+        transactions::{
+            message::Message,
+            request::{Call, discarded},
+        },
     },
     env::blocking,
     router::{
         LogPositions, OwnedRequest, PendingId, Place, Request, Router,
         blocking::Ready,
-        execution::{AbortReason, Executed, Guards, Notice, Room, TOO_LATE},
+        execution::{AbortReason, Executed, Guards, Notice, Room, TOO_LATE, out_of_memory},
         routing::{Answer, Steps, Successors},
-        scripts::{Behavior, INLINE_TIME, Seat},
+        scripts::{Behavior, INLINE_TIME, Queue, Seat},
         transactions::{run_command, run_command_with_locks, run_multi},
     },
     store::Key,
@@ -31,8 +34,8 @@ use crate::{
 /// locks itself.
 const CONFLICTS: usize = 3;
 
-/// Milliseconds for which a script with a seat waits for eviction.
-const ROOM_WAIT_MS: usize = 1_000;
+/// Milliseconds for which a request with a seat waits for eviction and for replicas.
+const ADMISSION_WAIT_MS: usize = 1_000;
 
 impl Router {
     /// Whether a command takes too long for an event loop, judged by the size of its values. Locks their shards briefly.
@@ -66,6 +69,23 @@ impl Router {
             self.spawn(id, Successors::Nothing, drive);
         }
         Executed::Waits
+    }
+
+    /// Repeats the checks of backpressure and memory for a request that has waited. Returns whether it may run now.
+    fn readmit(&mut self, request: &Request<'_>, id: PendingId) -> Result<bool, CommandError> {
+        let (calls, keys) = (transaction_of(request).calls, self.keys(request.command, request.args));
+        if self.are_throttled(&calls, &keys, Some(id)) {
+            return Ok(false);
+        }
+        // A node without a lease must not evict.
+        if !self.node.lease.holds(self.now.boot) {
+            return Ok(true);
+        }
+        let room = self.room_for_transaction(&keys, &calls);
+        self.pass_changes_on();
+        let Room::Full(class) = room else { return Ok(room == Room::Free) };
+        let error = out_of_memory(&self.node.store, class);
+        Err(if matches!(request.command.run, Run::Atomic) { discarded(&error) } else { error })
     }
 
     /// The shards that a request needs together with `more`, in ascending order.
@@ -106,18 +126,15 @@ async fn drive(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
     let inputs = steps.with(|router, _| RunInputs { now: router.now.wall, seed: router.rng.roll() }).await;
     let permit = steps.with(|router, id| router.pending.get(id)?.needed_permit().cloned()).await;
     let (mut more, mut conflicts) = (Vec::new(), 0);
-    let has_scripts = transaction_of(&request.as_request()).calls.iter().any(is_script);
+    let queue = queue_for(&transaction_of(&request.as_request()).calls);
     loop {
-        let seat = match has_scripts {
-            true => match Seat::take(&steps).await {
+        let seat = match queue {
+            Some(queue) => match take_seat(&steps, &request, queue).await {
                 Ok(seat) => Some(seat),
                 Err(error) => return error.into(),
             },
-            false => None,
+            None => None,
         };
-        if has_scripts && !request.command.flags.has(Flags::READONLY) {
-            wait_for_room(&steps, &request).await;
-        }
         let (owned, extra) = (Arc::clone(&request), more.clone());
         let ids = steps.with(move |router, _| router.needed_with(&owned.as_request(), &extra)).await;
         let (owned, lent, worker_permit) = (Arc::clone(&request), ids.clone(), permit.clone());
@@ -183,21 +200,26 @@ async fn drive(steps: Steps, request: Arc<OwnedRequest>) -> Answer {
     }
 }
 
-/// Waits until eviction has caught up with the scripts that ran since this one was admitted.
-async fn wait_for_room(steps: &Steps, request: &Arc<OwnedRequest>) {
-    for _ in 0..ROOM_WAIT_MS {
+/// The queue in which these commands wait for a seat, if they need one.
+fn queue_for(calls: &[Call<'_>]) -> Option<Queue> {
+    if calls.iter().any(is_script) {
+        return Some(Queue::Scripts);
+    }
+    calls.iter().any(|call| call.command.flags.has(Flags::DENYOOM)).then_some(Queue::Writes)
+}
+
+/// Waits for a seat, and then until eviction and replication have caught up with the requests that ran in the meantime.
+async fn take_seat(steps: &Steps, request: &Arc<OwnedRequest>, queue: Queue) -> Result<Seat, CommandError> {
+    let seat = Seat::take(steps, queue).await?;
+    for _ in 0..ADMISSION_WAIT_MS {
         let owned = Arc::clone(request);
-        let make_room = move |router: &mut Router, _| {
-            let room = router.make_room(&router.keys(owned.command, owned.args.as_args()));
-            router.pass_changes_on();
-            room
-        };
-        if steps.with(make_room).await != Room::Later {
-            return;
+        if steps.with(move |router, id| router.readmit(&owned.as_request(), id)).await? {
+            break;
         }
-        // The seat has reserved a worker.
+        // The seats bound the number of these jobs.
         steps.on_worker(|_| blocking::sleep(Duration::from_millis(1))).await;
     }
+    Ok(seat)
 }
 
 /// Waits until the shards are served, as any other request would. Returns `None` if the request is to be retried here.

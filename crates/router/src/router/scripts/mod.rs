@@ -16,7 +16,7 @@
 //! | [`in_place`] | runs a script under shard locks, and aborts it if it must run elsewhere |
 //! | [`calls`] | the checks of every `redis.call`, and the commands that need no data |
 //! | [`behavior`] | the outcome of earlier runs, which decides where a script starts |
-//! | [`seats`] | limits the workers that scripts occupy; `BUSY` |
+//! | [`seats`] | limits the workers that scripts and long writes occupy; `BUSY` |
 //! | [`conduct`] | predictions by which a session orders a script, and their reports between nodes |
 //! | [`commands`] | `SCRIPT`, and fetching a script from other nodes |
 //! | [`functions`] | `FUNCTION`, and replication of the libraries |
@@ -43,7 +43,7 @@ pub(super) use self::{
     in_place::INLINE_TIME,
     interpreter::{Interpreter, NO_SCRIPT, log},
     prepare::Prepared,
-    seats::{Seat, Seats},
+    seats::{Queue, Seat, Seats},
 };
 pub(super) use super::execution::{Recorder, workers::KILLED};
 use crate::clients::Client;

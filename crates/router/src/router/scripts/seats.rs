@@ -1,12 +1,13 @@
-//! Limits the workers that scripts occupy. A script may never end, so it needs a *seat* before it goes to a worker.
+//! Limits the workers that scripts and long writes occupy. Both need a *seat* before they go to a worker: a script because it
+//! may never end, and a write because its memory check must be recent when it runs.
 //!
-//! Scripts get the seats in the order of their arrival. When no seat has changed hands for `busy-reply-threshold`, the waiting
-//! scripts are refused with `BUSY`.
+//! Requests get the seats of their [`Queue`] in the order of their arrival. When no seat of a script has changed hands for
+//! `busy-reply-threshold`, the waiting scripts are refused with `BUSY`.
 
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -31,13 +32,28 @@ type TaskId = (usize, PendingId);
 
 /// The seats of a node.
 #[derive(Debug, Default)]
-pub(in crate::router) struct Seats(Mutex<Line>);
+pub(in crate::router) struct Seats([Mutex<Line>; 2]);
 
-/// The scripts that have a seat or wait for one, by ticket. A ticket that is in neither table was refused.
+impl Seats {
+    fn line(&self, queue: Queue) -> MutexGuard<'_, Line> {
+        lock(&self.0[queue as usize])
+    }
+}
+
+/// Requests that compete for the same seats.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::router) enum Queue {
+    /// Requests that contain a script.
+    Scripts,
+    /// Other requests that may need memory.
+    Writes,
+}
+
+/// The requests that have a seat or wait for one, by ticket. A ticket that is in neither table was refused.
 #[derive(Debug, Default)]
 struct Line {
     last_ticket: u64,
-    /// Since when each script has its seat.
+    /// Since when each request has its seat.
     seated: BTreeMap<u64, BootTime>,
     /// At most one entry for each task.
     waiting: BTreeMap<u64, TaskId>,
@@ -79,25 +95,26 @@ impl Line {
 pub(in crate::router) struct Seat {
     node: Arc<Node>,
     shared: Arc<Shared>,
+    queue: Queue,
     ticket: u64,
 }
 
 impl Seat {
     /// Waits for a seat.
-    pub(in crate::router) async fn take(steps: &Steps) -> Result<Self, CommandError> {
-        let enter = |router: &mut Router, task| {
-            let ticket = lock(&router.shared.seats().0).enter((router.index, task), router.now.instant());
-            Self { node: Arc::clone(&router.node), shared: Arc::clone(&router.shared), ticket }
+    pub(in crate::router) async fn take(steps: &Steps, queue: Queue) -> Result<Self, CommandError> {
+        let enter = move |router: &mut Router, task| {
+            let ticket = router.shared.seats().line(queue).enter((router.index, task), router.now.instant());
+            Self { node: Arc::clone(&router.node), shared: Arc::clone(&router.shared), queue, ticket }
         };
         let seat = steps.with(enter).await;
-        let is_seated = steps.until(|_| lock(&seat.shared.seats().0).poll_seat(seat.ticket)).await;
+        let is_seated = steps.until(|_| seat.shared.seats().line(queue).poll_seat(seat.ticket)).await;
         if is_seated { Ok(seat) } else { Err(BUSY) }
     }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let next = lock(&self.shared.seats().0).leave(self.ticket, BootTime(self.node.clock.boot()));
+        let next = self.shared.seats().line(self.queue).leave(self.ticket, BootTime(self.node.clock.boot()));
         if let Some((index, task)) = next {
             self.shared.wake_task(index, task);
         }
@@ -112,7 +129,7 @@ impl Router {
             millis => Duration::from_millis(millis),
         };
         self.shared.workers().log_slow_scripts(self.now.instant(), patience);
-        let refused = lock(&self.shared.seats().0).refuse_stalled(self.now.instant(), patience);
+        let refused = self.shared.seats().line(Queue::Scripts).refuse_stalled(self.now.instant(), patience);
         refused.for_each(|(index, task)| self.shared.wake_task(index, task));
     }
 }
